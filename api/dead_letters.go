@@ -65,13 +65,16 @@ type RecoverRequest struct {
 type RecoverResult struct {
 	Recovered   int64           `json:"recovered"`
 	CircuitOpen int64           `json:"circuitOpen" doc:"with filter or all: dead letters that stay because the circuit of their key is not closed"`
-	Remaining   int64           `json:"remaining" doc:"with filter or all: selected dead letters that stay, circuitOpen included"`
+	Remaining   int64           `json:"remaining" doc:"with filter or all: selected dead letters that stay, including circuitOpen, queueFull and kept"`
 	Failed      []FailedMessage `json:"failed" nullable:"false" doc:"with ids: messages that stay as they were, and why"`
 	Position    domain.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
 
 	Warning string `json:"warning,omitempty" doc:"with ids: present if a recovered message overtakes earlier dead letters of its key, which its circuit may still deliver"`
 
 	ErrorQueues []string `json:"errorQueues,omitempty" nullable:"false" doc:"only if nothing was recovered: the queues to which this queue has moved its dead letters, and where they still wait; without those that the user may not see"`
+
+	QueueFull int64 `json:"queueFull,omitempty" doc:"with filter or all: dead letters that stay because a queue that evicts has no room for them"`
+	Kept      int64 `json:"kept,omitempty" doc:"with to, and filter or all: dead letters that stay because they would reach a queue that has forwarded them, and has kept them too"`
 }
 
 // CorrectRequest replaces a dead letter with a corrected message. Omitted fields keep the dead letter's values.
@@ -112,6 +115,6 @@ type PurgeDeadLettersResult struct {
 // FailedMessage is a message that the request did not change, with the reason.
 type FailedMessage struct {
 	ID     domain.MessageID `json:"id"`
-	Code   domain.Code      `json:"code" enum:"message_not_dead,message_not_found,unroutable,busy"`
+	Code   domain.Code      `json:"code" enum:"message_not_dead,message_not_found,unroutable,busy,queue_full,dead_letter_kept"`
 	Detail string           `json:"detail"`
 }

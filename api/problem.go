@@ -85,6 +85,7 @@ var statusByCode = map[domain.Code]CodeStatus{
 	domain.LinkCycle:           {http.StatusConflict, "The link would make a cycle"},
 	domain.OrderLost:           {http.StatusConflict, "The target requires an ordering that the source lacks"},
 	domain.MessageNotFound:     {http.StatusNotFound, "There is no such message"},
+	domain.DeadLetterKept:      {http.StatusConflict, "Another queue has kept the dead letter"},
 	domain.MessageNotDead:      {http.StatusConflict, "The message is not a dead letter"},
 	domain.MessageNotWaiting:   {http.StatusConflict, "The message is neither ready nor delayed"},
 	domain.Unroutable:          {http.StatusUnprocessableEntity, "The message is unroutable"},

@@ -18,7 +18,7 @@ type ReturnRequest struct {
 
 // ReturnFilter selects the messages that match all of its fields.
 type ReturnFilter struct {
-	From   *string `json:"from,omitempty" doc:"the queue in which they failed"`
+	From   *string `json:"from,omitempty" doc:"the queue in which they failed; with to, also an earlier one that has forwarded them, whose failure the other fields then describe"`
 	Reason *string `json:"reason,omitempty" enum:"rejected,non_retryable,retries_exhausted,expired,circuit_open,queue_full" doc:"why they failed there"`
 
 	RoutingKey *string    `json:"routingKey,omitempty" maxLength:"255" doc:"the routing key that they had before deadLetterKey"`
@@ -48,7 +48,7 @@ type ReturnedToQueue struct {
 
 // ReturnObstacle says why a message has not returned.
 type ReturnObstacle struct {
-	Reason  string `json:"reason" enum:"not_dead_letter,forbidden,source_gone,kept,delay_queue,in_flight,delayed,dead,busy,not_found"`
+	Reason  string `json:"reason" enum:"not_dead_letter,forbidden,source_gone,kept,delay_queue,in_flight,delayed,dead,busy,not_found,queue_full"`
 	Channel string `json:"channel,omitempty" doc:"the queue in which it failed; absent if there is none, or if the user lacks the right recover on it"`
 	Detail  string `json:"detail" doc:"the reason in words"`
 }

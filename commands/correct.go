@@ -50,7 +50,8 @@ type CorrectResult struct {
 // bypasses its key's open circuit, unless it would overtake a message there. In any other channel, it is routed as usual.
 //
 // The error is MessageNotDead if the queue has no such dead letter, so a repeated call publishes nothing. It is
-// Unroutable if the target is an exchange and none of its links matches.
+// Unroutable if the target is an exchange and none of its links matches. It is QueueFull if a queue has no room for the
+// correction, also one that would evict another message for a publish.
 func (b Broker) Correct(ctx context.Context, req CorrectRequest) (CorrectResult, error) {
 	leave, err := b.env.Enter()
 	if err != nil {

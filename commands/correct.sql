@@ -8,6 +8,8 @@
 --   dead_lettered  it was dead-lettered at once, because its key's circuit is not closed
 --   admitted       it bypassed the open circuit of the dead letter's key, because no earlier message of the key is behind it
 --
+-- In another channel, the key and headers that it keeps are those that a redrive would give it. A queue that evicts must have room for it.
+--
 -- The dead letter is locked before the keys and streams of the publish, against the usual lock order. So the caller
 -- sets a lock_timeout, and retries.
 create function leat_core.correct_dead(
@@ -37,6 +39,9 @@ declare
     origin  record;
     old     jsonb; -- the dead letter's headers
     due     timestamptz; -- the correction of a held message keeps its delay
+    moved   record;
+    reach   record;
+    no_room int8multirange;
     w       leat.written;
 begin
     select r.ctid as tid, r.routing_key, r.headers, (9 - r.rank)::smallint as priority,
@@ -53,16 +58,32 @@ begin
         return;
     end if;
     select e.payload, e.content_type, e.headers, e.data -> 'causedBy' as causes into strict origin from leat_core.event(dead.origin) e;
-    routing_key := coalesce(routing_key, dead.routing_key);
-    old := coalesce(origin.headers, '{}') || coalesce(dead.headers, '{}');
+    moved := leat_core.restore_messages(channel, entry, array[dead.tid], array[message_id], array(
+        select f.parent from leat_core.forwards_to_undo(queue, array[message_id], target, false) f where entry.id <> queue and f.step = f.depth));
+    old := coalesce(origin.headers, '{}') || coalesce(case when entry.id = queue then dead.headers else moved.headers[1] end, '{}');
+    if routing_key is not null then
+        old := old - 'leat-moved-to'; -- it would hide the new key from AMQP consumers
+    end if;
+    routing_key := coalesce(routing_key, moved.keys[1]);
+    headers := coalesce(headers, old) - 'leat-recall' - 'leat-moved-to'
+        || jsonb_strip_nulls(jsonb_build_object('leat-recall', old -> 'leat-recall', 'leat-moved-to', old -> 'leat-moved-to'));
+    payload := coalesce(payload, origin.payload);
+    reach := leat_core.destinations_of(entry, entry.id <> queue, array[routing_key], array[headers], null);
+    select leat_core.check_room(array_agg(message_id), array_agg(d.channel), null, array_agg(octet_length(payload))) into no_room
+    from unnest(reach.channels) d (channel);
+    if no_room is null then
+        raise exception 'Another transaction holds the queue.' using errcode = 'lock_not_available';
+    elsif no_room <> '{}' then
+        raise exception 'There is no room for the correction in %, or in a queue that is linked to it, so the dead letter stays.', to_json(entry.name)
+            using errcode = 'LE092';
+    end if;
     if entry.id = queue and (dead.run).cause ->> 'reason' = 'circuit_open' then
         due := leat_core.times_of(dead.run, (
             select c.inferred or c.skipped_until is null from leat.circuits c
             where c.channel_id = queue and c.routing_key = dead.routing_key and c.state <> 'closed')) ->> 'dueAt';
         due := case when due > clock_timestamp() then due end;
     end if;
-    w := leat_core.write_messages(entry.id, true, array[routing_key], array[coalesce(payload, origin.payload)], array[actor],
-        array[coalesce(headers, old) - 'leat-recall' || jsonb_strip_nulls(jsonb_build_object('leat-recall', old -> 'leat-recall'))],
+    w := leat_core.write_messages(entry.id, true, array[routing_key], array[payload], array[actor], array[headers],
         array[coalesce(content_type, origin.content_type)],
         case when dead.priority > 0 and (entry.kind = 'exchange' or entry.mode = 'standard') then array[dead.priority] end,
         due_ats => case when due is not null then array[due] end,

@@ -45,7 +45,9 @@ type DeadLettersFilter struct {
 type DeadLettersResult struct {
 	Done        int64               // number of dead letters recovered or removed
 	CircuitOpen int64               // skipped because their key's circuit is not closed
-	Remaining   int64               // dead letters left that match Filter or All, including those skipped for an open circuit
+	QueueFull   int64               // skipped because a queue that evicts has no room for them
+	Kept        int64               // skipped because they would reach a queue that has forwarded them, and has kept them too
+	Remaining   int64               // dead letters left that match Filter or All, including the skipped ones
 	Failed      []FailedMessage     // failures among the messages selected by IDs
 	Position    eventstore.Position // upper bound on the positions of the command's events
 	Warning     string              // set if a message recovered by ID overtakes earlier dead letters that its circuit may still deliver
@@ -54,7 +56,7 @@ type DeadLettersResult struct {
 // FailedMessage is a selected message that the command could not process.
 type FailedMessage struct {
 	ID      eventstore.MessageID
-	Code    eventstore.Code // MessageNotDead, MessageNotFound, Unroutable or Busy
+	Code    eventstore.Code // MessageNotDead, MessageNotFound, Unroutable, QueueFull, DeadLetterKept or Busy
 	Message string
 }
 
@@ -73,7 +75,7 @@ func (b Broker) PurgeDeadLetters(ctx context.Context, req DeadLetters) (DeadLett
 }
 
 const settleDeadSQL = `-- commands.settleDead
-select d.done, d.circuit_open, d.busy, d.remaining, coalesce(d.next, 0), pg_sequence_last_value('leat.position_seq')
+select d.done, d.circuit_open, d.queue_full, d.kept, d.busy, d.remaining, coalesce(d.next, 0), pg_sequence_last_value('leat.position_seq')
 from leat_core.settle_dead($1, $11::text::leat.event_kind, ` + deadLetterFilterSQL + `, $10, $12, nullif($13, ''), $14, nullif($15, '')) d`
 
 const settleDeadIDsSQL = `-- commands.settleDeadIDs
@@ -187,18 +189,22 @@ func (w *deadLetterJob) processPages(ctx context.Context, f *DeadLettersFilter) 
 // runPass makes one pass over the selected dead letters, page by page. busy counts those locked by other transactions.
 func (w *deadLetterJob) runPass(ctx context.Context, filter []any) (busy int64, err error) {
 	w.result.CircuitOpen = 0
+	w.result.QueueFull = 0
+	w.result.Kept = 0
 	w.result.Remaining = 0
 	for after := int64(0); ; {
 		if err := w.broker.checkRunning(ctx); err != nil {
 			return 0, err
 		}
-		var done, open, others, remaining, next int64
+		var done, open, full, kept, others, remaining, next int64
 		args := slices.Concat([]any{w.ch.ID}, filter, []any{after, string(w.eventKind), w.ttl, w.actor, w.pageSize, w.redriveTarget})
-		if err := stmt.QueryRow(ctx, w.broker.env.DB, settleDeadSQL, args, &done, &open, &others, &remaining, &next, &w.result.Position); err != nil {
+		if err := stmt.QueryRow(ctx, w.broker.env.DB, settleDeadSQL, args, &done, &open, &full, &kept, &others, &remaining, &next, &w.result.Position); err != nil {
 			return 0, err
 		}
 		w.result.Done += done
 		w.result.CircuitOpen += open
+		w.result.QueueFull += full
+		w.result.Kept += kept
 		w.result.Remaining += remaining
 		busy += others
 		w.reportProgress(done)
@@ -225,6 +231,8 @@ const (
 	deadStatusUnknown
 	deadStatusLocked
 	deadStatusUnroutable
+	deadStatusNoRoom
+	deadStatusKept
 )
 
 // processIDs runs the command on selected ids, once for each id.
@@ -251,7 +259,7 @@ func (w *deadLetterJob) processIDs(ctx context.Context, named []eventstore.Messa
 		}
 		if !more {
 			for _, id := range busy {
-				w.recordFailure(id, eventstore.Busy, "Another transaction holds the message or its key.")
+				w.recordFailure(id, eventstore.Busy, "Another transaction holds the message, its key, or the queue to which it would go.")
 			}
 			return nil
 		}
@@ -280,6 +288,10 @@ func (w *deadLetterJob) processIDsOnce(ctx context.Context, ids []int64) (busy [
 			w.recordFailure(ids[i], eventstore.MessageNotFound, "There is no such message in this queue.")
 		case deadStatusUnroutable:
 			w.recordFailure(ids[i], eventstore.Unroutable, "No link of the target channel takes the message.")
+		case deadStatusNoRoom:
+			w.recordFailure(ids[i], eventstore.QueueFull, "The queue to which it would go is full, and would evict messages. Try again when consumers have made room.")
+		case deadStatusKept:
+			w.recordFailure(ids[i], eventstore.DeadLetterKept, "The queue that has forwarded it has kept the dead letter, so it would run twice. Recover it there.")
 		case deadStatusLocked:
 			busy = append(busy, ids[i])
 		}

@@ -27,7 +27,10 @@ const redrivePageSize = 10_000
 //
 // With To, the messages go to another channel instead. There they are new messages with the
 // same origins, and they follow the links of the channel. Messages that no link takes stay
-// dead.
+// dead. A message that other queues have forwarded gets back its routing key, as in a move by
+// Return. It stays dead if it would reach a queue that has forwarded it and kept it too.
+//
+// A queue that evicts gets only as many messages as it has room for. One that rejects gets all.
 //
 // Many dead letters take several transactions. The messages of a FIFO key share one. After
 // an error, or when the context has ended, call Recover again for the rest. Messages that

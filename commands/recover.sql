@@ -8,6 +8,8 @@
 --   not_found   the queue has no such message
 --   busy        another transaction holds the message or its routing key
 --   unroutable  no link of the target takes the message
+--   queue_full  a queue that evicts has no room for the message
+--   kept        the message would reach a queue that has forwarded it, and has kept its dead letter
 create function leat.recover(queue text, message_ids bigint[], ttl interval default null, target text default null)
     returns table (message_id bigint, result text)
 language plpgsql security definer set search_path = '' as $$
@@ -29,19 +31,20 @@ begin
         raise notice '%', leat_core.overtaking_warning(settled.overtaken);
     end if;
     return query
-    select u.id, (array['recovered', 'not_dead', 'not_found', 'busy', 'unroutable'])[u.status + 1]
+    select u.id, (array['recovered', 'not_dead', 'not_found', 'busy', 'unroutable', 'queue_full', 'kept'])[u.status + 1]
     from unnest(message_ids, settled.statuses) with ordinality u (id, status, n)
     order by u.n;
 end
 $$;
-comment on function leat.recover is 'Recovers dead letters by id, into their queue or into target. The result is recovered, not_dead, not_found, busy or unroutable.';
+comment on function leat.recover is 'Recovers dead letters by id, into their queue or into target. The result is recovered, not_dead, not_found, busy, unroutable, queue_full or kept.';
 
 -- Recovers the dead letters of a queue that died before the call, and counts them. Parameters that
 -- are not null choose a routing key, a reason, what the consumer said, or a time of death. These dead
 -- letters stay dead:
 --   - dead letters of keys whose circuit is not closed (circuit_open counts them);
 --   - dead letters that another transaction holds (busy counts them);
---   - dead letters that no link of the target takes.
+--   - dead letters that no link of the target takes;
+--   - dead letters for which leat.recover says queue_full or kept. Warnings count them, because programs rely on the number of columns.
 create function leat.recover_all(
     queue       text,
     routing_key text default null,
@@ -65,6 +68,8 @@ declare
     filter leat.dead_filter := row(routing_key, reason, detail, error_class, died_after, coalesce(died_before, clock_timestamp()), null);
     after  bigint := 0;
     part   record;
+    unfit  bigint := 0;
+    kept   bigint := 0;
 begin
     if reason not in ('rejected', 'non_retryable', 'retries_exhausted', 'expired', 'circuit_open', 'queue_full') then
         raise exception 'reason must be rejected, non_retryable, retries_exhausted, expired, circuit_open or queue_full, or null for any'
@@ -80,8 +85,16 @@ begin
         recovered := recovered + part.done;
         circuit_open := circuit_open + part.circuit_open;
         busy := busy + part.busy;
+        unfit := unfit + part.queue_full;
+        kept := kept + part.kept;
         after := part.next;
     end loop;
+    if unfit > 0 then
+        raise warning '% dead letter(s) stay (queue_full), because a queue that evicts has no room for them. Recover them when its consumers have made room.', unfit;
+    end if;
+    if kept > 0 then
+        raise warning '% dead letter(s) stay (kept), because the queue that has forwarded them has kept them too. Recover them there.', kept;
+    end if;
     perform leat_core.wake(array[id]);
 end
 $$;

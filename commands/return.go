@@ -39,7 +39,7 @@ type ReturnRequest struct {
 // ReturnFilter selects the messages that match each field that is set. The fields describe the dead letter that was forwarded. Any other
 // message has no source, reason, detail or error class, and the time of its arrival counts as that of its death.
 type ReturnFilter struct {
-	From       string  // the queue in which they failed
+	From       string  // the queue in which they failed; with To, also an earlier one, whose failure the other fields then describe
 	Reason     string  // why they failed, one of eventstore.DeathReasons
 	RoutingKey *string // the key that they had before deadLetterKey; nil is any
 	WithoutKey bool    // selects those that had no routing key; excludes RoutingKey
@@ -64,10 +64,11 @@ type ReturnObstacle struct {
 	//   - not_dead_letter: no queue has forwarded the message as a dead letter;
 	//   - forbidden: Permits has refused its source;
 	//   - source_gone: its source was deleted;
-	//   - kept: its source has kept the dead letter, so a return would run the message twice;
+	//   - kept: its source has kept the dead letter, so a return would run the message twice. With To, that may be an earlier source;
+	//   - queue_full: the queue to which it would go evicts messages when it is full, and has no room for it;
 	//   - delay_queue: it has expired in a queue for which MayDelay holds, and the request has not asked for that;
 	//   - in_flight, delayed or dead: it is not ready in the error queue;
-	//   - busy: another transaction holds it, or its FIFO key;
+	//   - busy: another transaction holds it, its FIFO key, or a queue that evicts;
 	//   - not_found: the error queue has no message with its ID.
 	Reason string
 	Source string // the queue in which it failed; "" if there is none, or if it is forbidden
@@ -80,8 +81,8 @@ const returnPageSize = 2000
 // are new messages with the same origins, headers and priorities, and with the routing keys that they had before
 // deadLetterKey. They follow no links. Limits and circuits treat them like messages that Recover sends to another channel.
 //
-// With To, it moves the selected ready messages of any standard queue to that queue instead. A message whose source has kept
-// the dead letter stays in either case.
+// With To, it moves the selected ready messages of any standard queue to that queue instead. That undoes all forwards since
+// they failed there, or else since their first failure. A message stays if one of those forwards has kept its dead letter.
 //
 // Many messages take several transactions. After an error, or when the context has ended, call Return again for the rest.
 // Messages that fail again meanwhile stay in the error queue.
@@ -196,25 +197,30 @@ func (j *returnJob) findQueues(ctx context.Context) (err error) {
 
 // returnUpTo returns the selected messages up to an ID, page by page.
 func (j *returnJob) returnUpTo(ctx context.Context, last int64) error {
-	counted := map[int64]bool{} // skipped messages beyond the end of their page, which the next has too if their run is split
+	counted := map[int64]ReturnObstacle{} // skipped messages beyond the end of their page, which the next has too if their run is split
 	for after := int64(0); ; {
 		plan, err := j.plan(ctx, returnPage{after: after, upTo: last, size: min(j.broker.deadLetterPageSize, returnPageSize)})
 		if err != nil || len(plan) == 0 {
 			return err
 		}
 		page := returnPage{after: after, upTo: plan[0].PageEnd, size: math.MaxInt32}
-		_, skipped, err := j.returnPage(ctx, page, plan)
+		returned, skipped, err := j.returnPage(ctx, page, plan)
 		if err != nil {
 			return err
 		}
-		for id, obstacle := range skipped {
-			if !counted[id] {
-				j.result.Skipped[obstacle]++
+		for id, obstacle := range counted {
+			if _, again := skipped[id]; again || returned[id] {
+				j.result.Skipped[obstacle]--
+				delete(counted, id)
 			}
-			counted[id] = true
+		}
+		for id, obstacle := range skipped {
+			j.result.Skipped[obstacle]++
+			counted[id] = obstacle
 		}
 		after = page.upTo
-		maps.DeleteFunc(counted, func(id int64, _ bool) bool { return id <= after })
+		maps.DeleteFunc(counted, func(id int64, _ ReturnObstacle) bool { return id <= after })
+		maps.DeleteFunc(j.result.Skipped, func(_ ReturnObstacle, n int64) bool { return n == 0 })
 		j.reportProgress()
 	}
 }
@@ -262,11 +268,14 @@ func (j *returnJob) returnPage(
 		byTarget, skipped = j.sort(plan)
 		busy := false
 		for _, target := range slices.Sorted(maps.Keys(byTarget)) {
-			if err := j.returnTo(ctx, target, byTarget[target], returned); err != nil {
+			noRoom, err := j.returnTo(ctx, target, byTarget[target], returned)
+			if err != nil {
 				return nil, nil, err
 			}
 			for _, m := range byTarget[target] {
-				if !returned[m.ID] {
+				if _, full := slices.BinarySearch(noRoom, m.ID); full {
+					skipped[m.ID] = j.obstacle("queue_full", m.Source)
+				} else if !returned[m.ID] {
 					skipped[m.ID] = j.obstacle("busy", m.Source)
 					busy = true
 				}
@@ -287,15 +296,16 @@ func (j *returnJob) returnPage(
 }
 
 const returnMessagesSQL = `-- commands.returnMessages
-select r.returned, r.circuit_open, pg_sequence_last_value('leat.position_seq')
+select r.returned, r.no_room, r.circuit_open, pg_sequence_last_value('leat.position_seq')
 from leat_core.return_messages($1, $2, nullif($3, ''), $4, $5, $6, moving => $7) r`
 
 // recordReturnSQL keeps a queue with deleteAfter from being deleted right after it has got messages back. The return holds its lock.
 const recordReturnSQL = `-- commands.recordReturn
 select leat_core.record_use(array[$1::integer], '0')`
 
-// returnTo returns messages to a queue in one transaction, and adds to returned those that were not busy.
-func (j *returnJob) returnTo(ctx context.Context, target string, messages []plannedReturn, returned map[int64]bool) error {
+// returnTo returns messages to a queue in one transaction, and adds to returned those that have gone. noRoom has those that
+// do not fit, in ascending order. The others were busy.
+func (j *returnJob) returnTo(ctx context.Context, target string, messages []plannedReturn, returned map[int64]bool) (noRoom []int64, err error) {
 	var (
 		ids, done   []int64
 		parents     []pgtype.Int8
@@ -309,10 +319,10 @@ func (j *returnJob) returnTo(ctx context.Context, target string, messages []plan
 	}
 	targetID := cmp.Or(j.target.ID, messages[0].SourceID)
 	args := []any{j.queue.ID, targetID, j.req.Actor, ids, slices.Compact(runs), parents, j.req.To != ""}
-	err := stmt.Run(ctx, j.broker.env.DB, stmt.OneRow(returnMessagesSQL, args, &done, &circuitOpen, &j.result.Position),
+	err = stmt.Run(ctx, j.broker.env.DB, stmt.OneRow(returnMessagesSQL, args, &done, &noRoom, &circuitOpen, &j.result.Position),
 		stmt.NoRow(recordReturnSQL, targetID))
 	if err != nil {
-		return err
+		return nil, err
 	}
 	for _, id := range done {
 		returned[id] = true
@@ -321,5 +331,5 @@ func (j *returnJob) returnTo(ctx context.Context, target string, messages []plan
 	j.result.CircuitOpen += circuitOpen
 	// The transaction itself wakes the target's consumers. Those of the error queue may have skipped the runs that it locked.
 	j.broker.env.Notifier.Committed(j.queue.ID)
-	return nil
+	return noRoom, nil
 }

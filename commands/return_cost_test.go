@@ -29,7 +29,7 @@ func TestReturnCostsWhatItReturns_Cost(t *testing.T) { // not parallel: it count
 		`select count(*) from middle m, leat_core.plan_return(m.queue, null, m.id - 1, 1e15::bigint, 1000)`,
 		`select count(*) from middle m, leat_core.plan_return(m.queue, array[m.id], 0, 1e15::bigint, 0)`,
 		`select count(*) from middle m, leat_core.plan_return(m.queue, null, m.id - 1, 1e15::bigint, 1000,
-			row('k', null, 'text', null, '2000-01-01', null, null), moving => true)`,
+			row('k', null, 'text', null, '2000-01-01', null, null), target => 'moves')`,
 		`select leat_core.return_messages(m.queue, min(p.source_id), 'test', array_agg(p.id), array_agg(p.run), array_agg(p.parent), moving => true)
 		from middle m, leat_core.plan_return(m.queue, null, m.id + 200, 1e15::bigint, 100) p
 		group by m.queue`,

@@ -21,6 +21,7 @@ type plannedReturn struct {
 	Reason   string
 	Chosen   bool // by the filter, apart from its source and reason
 	Obstacle string
+	Keeper   string // the queue that has kept the dead letter
 	PageEnd  int64
 }
 
@@ -29,9 +30,9 @@ select (leat_core.hold_queue($1)).id`
 
 const planReturnSQL = `-- commands.planReturn
 select p.id, p.run, coalesce(p.source_id, 0), coalesce(p.source, ''), p.parent, coalesce(p.reason, ''), p.chosen,
-    coalesce(p.obstacle, ''), coalesce(p.page_end, 0)
+    coalesce(p.obstacle, ''), coalesce(p.keeper, ''), coalesce(p.page_end, 0)
 from leat_core.plan_return($1, $2, $3, $4, $5,
-    row($6::text, null, $7::text, $8::text, $9::timestamptz, $10::timestamptz, null)::leat.dead_filter, moving => $11) p`
+    row($6::text, null, $7::text, $8::text, $9::timestamptz, $10::timestamptz, null)::leat.dead_filter, nullif($11, ''), nullif($12, '')) p`
 
 func (j *returnJob) plan(ctx context.Context, page returnPage) (plan []plannedReturn, err error) {
 	if err := j.broker.checkRunning(ctx); err != nil {
@@ -44,7 +45,7 @@ func (j *returnJob) plan(ctx context.Context, page returnPage) (plan []plannedRe
 	f := &j.filter
 	args := []any{
 		j.queue.ID, page.ids, page.after, page.upTo, page.size,
-		f.RoutingKey, f.Detail, f.ErrorClass, stmt.Time(f.DiedAfter), stmt.Time(f.DiedBefore), j.req.To != "",
+		f.RoutingKey, f.Detail, f.ErrorClass, stmt.Time(f.DiedAfter), stmt.Time(f.DiedBefore), j.req.To, f.From,
 	}
 	err = stmt.Run(ctx, j.broker.env.DB, stmt.NoRow(holdQueueSQL, j.queue.ID), stmt.Statement{SQL: planReturnSQL, Args: args, Read: read})
 	if err != nil {
@@ -90,7 +91,7 @@ func (j *returnJob) sort(plan []plannedReturn) (byTarget map[string][]plannedRet
 		case j.req.To == "" && !j.permits(m.Source):
 			skipped[m.ID] = ReturnObstacle{Reason: "forbidden"}
 		case m.Obstacle != "":
-			skipped[m.ID] = j.obstacle(m.Obstacle, m.Source)
+			skipped[m.ID] = j.obstacle(m.Obstacle, cmp.Or(m.Keeper, m.Source))
 		default:
 			target := cmp.Or(j.req.To, m.Source)
 			byTarget[target] = append(byTarget[target], m)

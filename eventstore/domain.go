@@ -59,6 +59,7 @@ const (
 	LinkCycle           = domain.LinkCycle
 	OrderLost           = domain.OrderLost
 	MessageNotFound     = domain.MessageNotFound
+	DeadLetterKept      = domain.DeadLetterKept
 	MessageNotDead      = domain.MessageNotDead
 	MessageNotWaiting   = domain.MessageNotWaiting
 	Unroutable          = domain.Unroutable

@@ -1,41 +1,18 @@
--- Copies dead letters of a queue into the channel entry, and along the links that lead on from there.
--- reason says why the messages have just died; null: a user sends them. Then the messages that have a
--- copy leave the queue, unless they have just died and the queue keeps such messages. ids and size tell
--- which messages have left. unroutable has the messages that no link takes to a queue or a stream.
-create function leat_core.copy_dead(
-    channel    leat.channels,
-    now_       timestamptz,
-    actor      text,
-    entry      leat.channels,
-    runs       tid[],
-    reason     text default null,
-    expires_at timestamptz default null,
-    out ids        int8multirange,
-    out size       bigint,
-    out unroutable int8multirange
-)
+-- Forwards messages that have just died for a reason to the channel entry, and along the links that lead on from there. Those that
+-- have got a copy then leave the queue, unless it keeps its dead letters.
+create function leat_core.copy_dead(channel leat.channels, now_ timestamptz, actor text, entry leat.channels, runs tid[], reason text) returns void
 language plpgsql as $$ -- runs under its callers' settings
 #variable_conflict use_variable
 declare
-    dead leat.arrival[];
+    dead leat.arrival[] := leat_core.dead_copies(channel, now_, actor, entry, runs, reason);
+    ids  int8multirange;
 begin
-    if reason is null and entry.id = channel.id then
-        raise exception 'to must be another channel than the queue: leave it out to recover into the queue' using errcode = 'LE003', column = 'to';
-    end if;
-    dead := leat_core.dead_copies(channel, now_, actor, entry, runs, reason, expires_at);
-    -- leat_core.write_copies returns a row for each copy, and one for each busy message. A message
-    -- without a row has no route.
-    select coalesce(range_agg(int8range(d.parent_id, d.parent_id, '[]')) filter (where i.status = 'stored'), '{}'),
-        coalesce(range_agg(int8range(d.parent_id, d.parent_id, '[]')) filter (where i.status is null), '{}')
-    into ids, unroutable
+    select range_agg(int8range(d.parent_id, d.parent_id, '[]')) into ids
     from unnest(dead) d
-    left join leat_core.write_copies(dead, case when reason is null then 'redrive' else 'dead_letter' end, reason is not null) i on i.n = d.n;
-    if ids = '{}' or (reason is not null and channel.dead_letter_keep) then
-        ids := '{}';
-        size := 0;
-    else
-        size := (leat_core.move_runs(now_, 'message.redriven', channel.id, actor, leat_core.split_runs(runs, ids),
-            data => jsonb_build_object('to', entry.name))).size;
+    join leat_core.write_copies(dead, 'dead_letter', true) i on i.n = d.n
+    where i.status = 'stored';
+    if ids is not null and not channel.dead_letter_keep then
+        perform leat_core.move_runs(now_, 'message.redriven', channel.id, actor, leat_core.split_runs(runs, ids), data => jsonb_build_object('to', entry.name));
     end if;
 end
 $$;
@@ -48,11 +25,11 @@ $$;
 --   {"queue": "work", "reason": "rejected", "count": 3, "to": <where the last copy went>,
 --    "at": <the first time>, "keys": [<routing key then>], "from": <where that copy had gone; null: it was no dead letter>}
 --
--- In AMQP queues, a repeated death also has lastFrom, which is like from for the last time. A return to such a queue
--- undoes the newest to (return.sql), which is null if the message had not died before.
+-- In AMQP queues, a repeated death also has lastFrom, which is like from for the last time. A return
+-- undoes the newest to (send_back.sql), which is null if the message had not died before.
 -- A death in a quorum queue has "quorum": true.
 create function leat_core.dead_copies(
-    channel leat.channels, now_ timestamptz, actor text, entry leat.channels, runs tid[], reason text, expires_at timestamptz
+    channel leat.channels, now_ timestamptz, actor text, entry leat.channels, runs tid[], reason text
 ) returns leat.arrival[]
 language plpgsql as $$ -- runs under its callers' settings
 #variable_conflict use_variable
@@ -63,18 +40,17 @@ begin
         channel.dead_letter_key := coalesce(channel.dead_letter_key, '');
     end if;
     return array(
-        select row(m.n, m.n, entry.id, entry.mode, null, null, channel.id, m.id, coalesce(m.origin, m.id), null, expires_at, m.priority,
+        select row(m.n, m.n, entry.id, entry.mode, null, null, channel.id, m.id, coalesce(m.origin, m.id), null, null, m.priority,
             m.routing_key, null, null, actor, m.headers)::leat.arrival
         from (
             select row_number() over (order by i.id) as n, i.id, i.origin, p.priority,
-                case when reason is not null then coalesce(channel.dead_letter_key, r.routing_key) else r.routing_key end as routing_key,
-                case when reason is null then r.headers else coalesce(r.headers, '{}') || jsonb_build_object('leat-deaths',
+                coalesce(channel.dead_letter_key, r.routing_key) as routing_key,
+                coalesce(r.headers, '{}') || jsonb_build_object('leat-deaths',
                         case when (d.deaths #> '{0,count}') = '1' and o.headers ? 'CC'
                             then jsonb_set(d.deaths, '{0,keys}', (d.deaths #> '{0,keys}')
                                 || jsonb_path_query_array(o.headers, 'strict $.CC[*] ? (@.type() == "string")', silent => true))
                             else d.deaths end)
-                    || case when o.headers is not null and channel.dead_letter_key is not null then '{"amqp-keys": null}'::jsonb else '{}' end
-                end as headers
+                    || case when o.headers is not null and channel.dead_letter_key is not null then '{"amqp-keys": null}'::jsonb else '{}' end as headers
             from leat.queue_runs r
             cross join lateral (
                 select jsonb_build_array(

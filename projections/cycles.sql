@@ -93,7 +93,7 @@ begin
         return;
     end if;
     select array_agg(c.routing_key) as keys, array_agg(c.headers) as headers, array_agg(c.origin_id) as origins into copies
-    from unnest(leat_core.dead_copies(channel, now(), 'leat', entry, runs, reason, null)) c;
+    from unnest(leat_core.dead_copies(channel, now(), 'leat', entry, runs, reason)) c;
     routes := leat_core.route(entry.id, copies.keys, copies.headers, copies.origins);
     runs := array(select r.ctid from leat.queue_runs r, unnest(r.ids) i (id) where r.ctid = any (runs) order by i.id); -- one for each copy
     return query select distinct runs[f.n], f.channel from unnest(routes.msg_indexes, routes.channels) f (n, channel);

@@ -5,7 +5,7 @@
 -- - message.redriven: the messages go to another channel, as new messages with the same origins.
 -- - message.purged: the messages are removed.
 --
--- The functions skip messages that other transactions hold, and never wait for them.
+-- The functions skip messages that other transactions hold, and never wait for them. They wait briefly for a queue that evicts (room.sql).
 
 -- Settles one page of the dead letters that a filter chooses. Unless the messages are purged, the
 -- function skips keys whose circuit is not closed. It recovers the chosen dead letters of a FIFO
@@ -13,6 +13,8 @@
 --
 --   done          how many messages were settled
 --   circuit_open  how many messages are behind a circuit that is not closed
+--   queue_full    how many messages a queue that evicts has no room for
+--   kept          how many messages would reach a queue that has kept them (leat_core.redrive_runs)
 --   busy          how many messages other transactions hold
 --   remaining     how many messages of the page are still dead
 --   next          the value of after for the next page; null: this was the last page
@@ -29,6 +31,8 @@ create function leat_core.settle_dead(
     target text default null, -- where redriven messages go
     out done         bigint,
     out circuit_open bigint,
+    out queue_full   bigint,
+    out kept         bigint,
     out busy         bigint,
     out remaining    bigint,
     out next         bigint
@@ -39,13 +43,20 @@ set plan_cache_mode = force_generic_plan -- a custom plan might choose an index 
 set enable_seqscan = off
 set enable_bitmapscan = off as $$
 declare
-    channel  leat.channels := leat_core.hold_queue(queue);
-    now_     timestamptz := clock_timestamp();
-    upto     bigint;
-    held     text[]; -- FIFO keys being recovered, which this function has locked in leat.lanes
-    runs     tid[];
-    redriven record;
+    channel    leat.channels := leat_core.hold_queue(queue);
+    now_       timestamptz := clock_timestamp();
+    upto       bigint;
+    held       text[]; -- FIFO keys being recovered, which this function has locked in leat.lanes
+    runs       tid[];
+    sent       int8multirange;
+    no_room    int8multirange;
+    barred     int8multirange;
+    unroutable int8multirange;
+    lost       bigint; -- how many are unroutable
 begin
+    if kind = 'message.recovered' and leat_core.evicts(channel) then
+        page := least(page, 10000); -- the queue's publishers wait meanwhile
+    end if;
     select d.first_id into next
     from (
         select r.first_id, sum(cardinality(r.ids)) over (order by r.first_id rows unbounded preceding) as size
@@ -76,15 +87,21 @@ begin
             where c.channel_id = queue and c.routing_key = r.routing_key and c.state <> 'closed'))
         for update of r skip locked), filter.ids);
     if kind = 'message.redriven' then
-        select m.* into redriven from leat_core.copy_dead(channel, now_, actor, leat_core.live_channel(target, 'to'), runs, expires_at => now_ + ttl) m;
-        done := redriven.size;
+        select r.* into sent, no_room, barred, unroutable from leat_core.redrive_runs(channel, now_, actor, target, runs, ttl) r;
+        done := coalesce((select sum(upper(u) - lower(u)) from unnest(sent) u), 0);
     elsif held is not null then
         done := (leat_core.recover_fifo(queue, now_, actor, runs, 'recover', ttl)).size;
     else
+        if kind = 'message.recovered' then
+            select f.* into runs, no_room from leat_core.runs_that_fit(channel, runs) f;
+        end if;
         done := (leat_core.move_runs(now_, kind, queue, actor, runs, expires => now_ + ttl)).size;
     end if;
 
-    select coalesce(sum(s.size), 0), coalesce(sum(s.size) filter (where s.behind), 0) into remaining, circuit_open
+    -- The rest of a run that was split may begin after this page. Then the next page counts it.
+    select coalesce(sum(s.size), 0), coalesce(sum(s.size) filter (where s.behind), 0), coalesce(sum(s.no_room), 0), coalesce(sum(s.barred), 0),
+        coalesce(sum(s.unroutable), 0)
+    into remaining, circuit_open, queue_full, kept, lost
     from (
         select
             case
@@ -93,24 +110,29 @@ begin
             end as size,
             kind <> 'message.purged' and r.fifo and exists (
                 select from leat.circuits c
-                where c.channel_id = queue and c.routing_key = r.routing_key and c.state <> 'closed') as behind
+                where c.channel_id = queue and c.routing_key = r.routing_key and c.state <> 'closed') as behind,
+            leat_core.count_among(r.ids, no_room) as no_room, leat_core.count_among(r.ids, barred) as barred,
+            leat_core.count_among(r.ids, unroutable) as unroutable
         from leat.queue_runs r
         where r.channel_id = queue and r.state = $DEAD and r.first_id > after and r.first_id <= upto and leat_core.is_chosen(r, filter)
     ) s;
-    busy := remaining - circuit_open;
-    if kind = 'message.redriven' then
-        busy := busy - coalesce((select sum(upper(u) - lower(u)) from unnest(redriven.unroutable) u), 0);
-    end if;
+    busy := remaining - circuit_open - queue_full - kept - lost;
     if held <> '{}' and remaining > 0 then
         perform leat_core.free_lanes(now_, array[queue], held); -- locking the FIFO keys may have created empty rows in leat.lanes
     end if;
 end
 $$;
 
+-- Returns how many of the ids are in a set. Null is the empty set.
+create function leat_core.count_among(ids bigint[], wanted int8multirange) returns bigint
+language sql immutable as $$
+    select count(*) from unnest(ids) i (id) where wanted <> '{}' and wanted @> i.id
+$$;
+
 -- Settles dead letters by id, even if the circuit of their key is not closed. Returns a status
 -- for each message: 0 settled, 1 not dead, 2 not of this queue, 3 held by another transaction,
--- 4 no route into the target. overtaken has, for each key on which a recovered message passes earlier dead letters that
--- its circuit may still deliver, the first of those.
+-- 4 no route into the target, 5 no room, 6 kept by a queue that it would reach. overtaken has, for each key on which a recovered message
+-- passes earlier dead letters that its circuit may still deliver, the first of those.
 create function leat_core.settle_dead_ids(queue integer, kind leat.event_kind, message_ids bigint[], ttl interval, actor text,
     target text default null, out statuses smallint[], out overtaken bigint[])
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
@@ -122,7 +144,9 @@ declare
     runs           tid[];
     behind_circuit tid[]; -- rows of dead letters whose key has a circuit that is not closed
     done           int8multirange;
-    unroutable     int8multirange := '{}';
+    no_room        int8multirange;
+    kept           int8multirange;
+    unroutable     int8multirange;
 begin
     -- An index finds a run only by the id of its first message. For all other messages, this searches the dead runs of
     -- the queue.
@@ -157,8 +181,11 @@ begin
         where r.channel_id = queue and r.state = $DEAD and r.first_id = any (dead.firsts) and (held is null or r.routing_key = any (held))
         for update skip locked), dead.ids);
     if kind = 'message.redriven' then
-        select r.ids, r.unroutable into done, unroutable from leat_core.copy_dead(channel, now_, actor, leat_core.live_channel(target, 'to'), runs, expires_at => now_ + ttl) r;
+        select r.* into done, no_room, kept, unroutable from leat_core.redrive_runs(channel, now_, actor, target, runs, ttl) r;
     elsif held is null then
+        if kind = 'message.recovered' then
+            select f.* into runs, no_room from leat_core.runs_that_fit(channel, runs) f;
+        end if;
         done := (leat_core.move_runs(now_, kind, queue, actor, runs, expires => now_ + ttl)).ids;
     else
         behind_circuit := leat_core.admit_by_hand(queue, runs);
@@ -173,6 +200,8 @@ begin
         select case
             when done @> u.id then 0
             when unroutable @> u.id then 4
+            when no_room @> u.id then 5
+            when kept @> u.id then 6
             when dead.ids @> u.id then 3
             when coalesce(
                 (select e.channel_id = queue and e.kind = 'message.published' from leat_core.event(u.id) e),

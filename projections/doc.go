@@ -89,7 +89,8 @@
 //   - publishing: write*.sql, routes.sql, dedup.sql, limits.sql, evict.sql, sizes.sql, place.sql
 //   - delivery: claim*.sql, pick_*.sql, floors.sql, count.sql, leases.sql
 //   - settlement and other changes: settle.sql, runs.sql, lanes.sql, alter_message.sql, sweep.sql, erase.sql, cancel.sql, mixed_runs.sql
-//   - failures: fail.sql, retry_now.sql, processing_timeout.sql, dead_letters.sql, copy_dead.sql, cycles.sql, forwards.sql, return.sql
+//   - failures: fail.sql, retry_now.sql, processing_timeout.sql, copy_dead.sql, cycles.sql, forwards.sql
+//   - sending back: dead_letters.sql, return.sql, send_back.sql, room.sql
 //   - circuits: circuit_states.sql, circuits.sql, close_circuit.sql, key_order.sql, probes.sql, kept_times.sql, infer_circuits.sql
 //   - RabbitMQ's rules for TTLs and length limits: amqp.sql
 //   - versioned streams: versions.sql, key_page.sql, spent_versions.sql, erase_versions.sql

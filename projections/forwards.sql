@@ -48,16 +48,74 @@ begin
 end
 $$;
 
--- Returns those messages of a queue that another queue has forwarded to it. The ids must be ascending. source is that
--- queue, parent is its dead letter, routed is the position of the forward, and cause is the data of message.dead_lettered.
+-- Follows the lineage of messages back through forwards and operators' redrives, and returns the forwards. The arrays have an element for
+-- each: the message, the number of steps to it, the queues that it left and entered, its dead letter, and its position. The search ends
+-- before it would go round a retry loop. It also ends at a forward out of a queue with the name back_to. If that is null, it
+-- looks only for the last forward into the messages' own queue.
+create function leat_core.walk_forwards(
+    queue integer, ids bigint[], queued boolean, back_to text,
+    out messages bigint[], out steps integer[], out sources integer[], out targets integer[], out parents bigint[], out places bigint[]
+)
+language plpgsql stable as $$ -- runs under its callers' settings
+declare
+    whole     boolean := back_to is not null;
+    walkers   bigint[] := ids;
+    ancestors bigint[] := ids;
+    laps      int4multirange[]; -- the queues that each search has passed since the last redrive
+begin
+    for step in 1 .. 1000 loop -- retention keeps no more ancestors
+        with arrived as materialized (
+            select m.id, m.parent, a.routed, a.channel_id as target, e.channel_id as source, e.forwarded, e.is_last
+            from (
+                select a.channel_id, a.routed, array_agg(a.id) as ids, array_agg(a.parent) as parents
+                from leat_core.arrivals(case when step = 1 then queue end, array(select distinct unnest(ancestors) order by 1), retained => queued) a
+                where a.routed is not null
+                group by 1, 2
+            ) a
+            cross join lateral (
+                select e.channel_id, e.data ->> 'cause' = 'dead_letter' as forwarded, coalesce(c.name = back_to, a.channel_id = queue) as is_last
+                from leat_core.event(a.routed) e
+                cross join lateral (select c.kind, c.name from leat.channels c where c.id = e.channel_id offset 0) c
+                where e.data ->> 'cause' in ('dead_letter', 'redrive') and c.kind = 'queue' -- a replication point parks with the cause dead_letter
+                offset 0
+            ) e
+            cross join lateral unnest(a.ids, a.parents) m (id, parent)
+        ), joined as materialized ( -- a full join prevents a nested loop plan
+            select w.id as message, a.*, coalesce(w.lap, '{}') + int4multirange(int4range(a.target, a.target, '[]')) as lap
+            from unnest(walkers, ancestors, laps) w (id, ancestor, lap)
+            full join arrived a on a.id = w.ancestor
+        ), judged as (
+            select j.*, j.forwarded and (whole or j.target = queue) and (step = 1 or not j.lap @> j.source) as wanted,
+                not (j.forwarded and (j.is_last or j.lap @> j.source)) as goes_on
+            from joined j
+            where j.id is not null
+        )
+        select messages || array_agg(j.message) filter (where j.wanted), steps || array_agg(step) filter (where j.wanted),
+            sources || array_agg(j.source) filter (where j.wanted), targets || array_agg(j.target) filter (where j.wanted),
+            parents || array_agg(j.parent) filter (where j.wanted), places || array_agg(j.routed) filter (where j.wanted),
+            array_agg(j.message) filter (where j.goes_on), array_agg(j.parent) filter (where j.goes_on),
+            array_agg(case when j.forwarded then j.lap end) filter (where j.goes_on)
+        into messages, steps, sources, targets, parents, places, walkers, ancestors, laps
+        from judged j;
+        exit when walkers is null;
+    end loop;
+end
+$$;
+
+-- Returns those messages of a queue that another queue has forwarded to it, also if they have been away since, and an operator has sent
+-- them back. source is that queue, parent is its dead letter, routed is the position of the forward, and cause is the data of
+-- message.dead_lettered. With back_to, it returns a row for each forward since a message left that queue, or else for all in its lineage.
+-- step grows with their age.
 -- queued says that the messages are still in the queue. Otherwise it may miss some that are older than the log's retention.
-create function leat_core.forwards(queue integer, ids bigint[], queued boolean)
-returns table (id bigint, source integer, parent bigint, routed bigint, died_at timestamptz, cause jsonb)
-language plpgsql stable strict set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
+create function leat_core.forwards(queue integer, ids bigint[], queued boolean, back_to text default null)
+returns table (id bigint, step integer, source integer, target integer, parent bigint, routed bigint, died_at timestamptz, cause jsonb)
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
 #variable_conflict use_column
 declare
     copies   bigint[];
+    steps    integer[];
     sources  integer[];
+    targets  integer[];
     parents  bigint[];
     places   bigint[];
     missing  integer[]; -- the indexes of the copies whose death has not been found yet
@@ -65,28 +123,16 @@ declare
     distance bigint;
     death    record;
 begin
-    select array_agg(m.id), array_agg(e.channel_id), array_agg(m.parent), array_agg(a.routed) into copies, sources, parents, places
-    from (
-        select a.routed, array_agg(a.id) as ids, array_agg(a.parent) as parents
-        from leat_core.arrivals(queue, forwards.ids, retained => queued) a
-        where a.routed is not null
-        group by a.routed
-    ) a
-    cross join lateral (
-        select e.channel_id
-        from leat_core.event(a.routed) e
-        where e.data ->> 'cause' = 'dead_letter'
-          and (select c.kind from leat.channels c where c.id = e.channel_id) = 'queue' -- a replication point parks with the same cause
-        offset 0
-    ) e
-    cross join lateral unnest(a.ids, a.parents) m (id, parent);
+    select w.* into copies, steps, sources, targets, parents, places from leat_core.walk_forwards(queue, ids, queued, back_to) w;
     missing := leat_core.series(coalesce(cardinality(copies), 0));
     foreach distance in array '{64, 512, 4096, 32768, 262144, 10000000}'::bigint[] loop
         exit when missing = '{}';
         settled := '{}';
         for death in select * from leat_core.mentions_near('message.dead_lettered', sources, parents, places, missing, -distance) loop
             id := copies[death.n];
+            step := steps[death.n];
             source := sources[death.n];
+            target := targets[death.n];
             parent := parents[death.n];
             routed := places[death.n];
             died_at := death.at;
@@ -138,5 +184,41 @@ begin
             where beyond.at < forward.at + interval '10 s');
         distance := 4 * distance;
     end loop;
+end
+$$;
+
+-- Returns the forwards in the lineage of queued messages, and says which of them are undone if an operator sends the messages to the
+-- channel destination. Those are the ones whose step is at most depth:
+--
+-- - Without a destination, a message returns to the queue that has forwarded it, and the result has only that forward.
+-- - If the destination has forwarded the message, or an earlier queue of that name, all forwards since then are undone.
+-- - Otherwise the message goes back to its first failure. What has expired before that may have come from a delay queue, whose
+--   forward is a part of its route. If waiting is true, the message waits in an error queue, so the forward into that is always undone.
+--
+-- own marks the forward into the message's queue, and kept says that the source has kept its dead letter.
+create function leat_core.forwards_to_undo(queue integer, ids bigint[], destination text, waiting boolean)
+returns table (id bigint, step integer, depth integer, own boolean, kept boolean, source integer, name text, gone boolean, parent bigint,
+    died_at timestamptz, cause jsonb)
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
+#variable_conflict use_column
+begin
+    return query
+    with forwards as materialized (
+        select f.*, c.name::text collate "default" as name, c.deleted_at is not null as gone, row_number() over () as n,
+            f.step = min(f.step) filter (where f.target = queue) over (partition by f.id) as own
+        from leat_core.forwards(queue, ids, queued => true, back_to => destination) f
+        cross join lateral (select c.name, c.deleted_at from leat.channels c where c.id = f.source offset 0) c
+    ), moved as materialized (
+        select unnest(leat_core.moving_forwards(array_agg(f.source order by f.n), array_agg(f.parent order by f.n),
+            array_agg(f.routed order by f.n), array_agg(f.died_at order by f.n))) as n
+        from forwards f
+    )
+    select f.id, f.step,
+        coalesce(min(f.step) filter (where f.name = destination) over w,
+            max(f.step) filter (where f.cause ->> 'reason' <> 'expired' or f.own and waiting) over w, 0),
+        f.own is true, v.n is null, f.source, f.name, f.gone, f.parent, f.died_at, f.cause
+    from forwards f
+    full join moved v on v.n = f.n -- a full join prevents a nested loop plan
+    window w as (partition by f.id);
 end
 $$;

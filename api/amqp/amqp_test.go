@@ -213,6 +213,74 @@ func TestReturnFromErrorQueue(t *testing.T) {
 	failTwice("before")
 }
 
+// A consumer that publishes a moved message to the exchange and with the key of its delivery gets it again.
+func TestMovedMessageCanBeRetried(t *testing.T) {
+	t.Parallel()
+	b := start(t)
+	ch := b.channel(t)
+	declare(t, ch, "parked", nil)
+	declare(t, ch, "tasks", nil)
+	declare(t, ch, "old", rabbit.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "parked"})
+	for exchange, queues := range map[string][]string{"failures": {"parked"}, "orders": {"old", "tasks"}, "entry": {"tasks"}} {
+		require.NoError(t, ch.ExchangeDeclare(exchange, "fanout", true, false, false, false, nil))
+		for _, queue := range queues {
+			require.NoError(t, ch.QueueBind(queue, "", exchange, false, nil))
+		}
+	}
+	get := func(queue string) (d rabbit.Delivery) {
+		t.Helper()
+		require.Eventually(t, func() (found bool) {
+			d, found, _ = ch.Get(queue, false)
+			return found
+		}, time.Minute, 5*time.Millisecond)
+		return d
+	}
+	move := func() {
+		require.Eventually(t, func() bool {
+			result, err := b.Return(t.Context(), "parked", api.ReturnRequest{All: true, To: new("tasks")}, nil)
+			return err == nil && result.Returned == 1
+		}, time.Minute, 5*time.Millisecond)
+	}
+	retry := func(exchange, key string) {
+		t.Helper()
+		d := get("tasks")
+		require.Equal(t, []string{exchange, key}, []string{d.Exchange, d.RoutingKey})
+		require.NotContains(t, d.Headers, "leat-moved-to")
+		require.NoError(t, d.Ack(false))
+		publish(t, ch, d.Exchange, d.RoutingKey, texts("again")...)
+		require.NoError(t, get("tasks").Ack(false))
+	}
+
+	for _, exchange := range []string{"", "failures"} {
+		publish(t, ch, exchange, "parked", texts("published")...)
+		move()
+		retry("", "tasks")
+	}
+
+	publish(t, ch, "", "old", texts("forwarded")...)
+	require.NoError(t, get("old").Reject(false))
+	move()
+	retry("", "tasks")
+
+	publish(t, ch, "orders", "order.made", texts("its exchange leads there too")...)
+	require.NoError(t, get("tasks").Ack(false))
+	require.NoError(t, get("old").Reject(false))
+	move()
+	retry("orders", "order.made")
+
+	for to, address := range map[string][2]string{"tasks": {"", "tasks"}, "entry.exchange": {"entry", "source"}} {
+		_, err := b.DeclareChannel(t.Context(), "source", api.ChannelSpec{})
+		require.NoError(t, err)
+		publish(t, ch, "", "source", texts("redriven")...)
+		require.NoError(t, get("source").Reject(false))
+		require.Eventually(t, func() bool {
+			result, err := b.Recover(t.Context(), "source", api.RecoverRequest{All: true, To: &to}, nil)
+			return err == nil && result.Recovered == 1
+		}, time.Minute, 5*time.Millisecond)
+		retry(address[0], address[1])
+	}
+}
+
 func TestRefusals(t *testing.T) {
 	t.Parallel()
 	b := start(t)

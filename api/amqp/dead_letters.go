@@ -14,11 +14,30 @@ import (
 // deathHistoryHeader has the history of a dead letter, newest first.
 const deathHistoryHeader = "leat-deaths"
 
+// movedToHeader names the queue or exchange to which an operator has sent a message, if its own exchange and key do not lead there.
+const movedToHeader = "leat-moved-to"
+
 // xDeathReasons maps Leat's dead-letter reasons to RabbitMQ's.
 var xDeathReasons = map[string]string{"expired": "expired", "queue_full": "maxlen", "retries_exhausted": "delivery_limit"}
 
 // reasonRejected is the x-death reason for all dead-letter reasons that have no RabbitMQ equivalent of their own.
 const reasonRejected = "rejected"
+
+// readdress delivers a moved message as if it had been published to where it was moved. A consumer that retries it by its exchange and
+// key then gets it again.
+func (c *connection) readdress(headers codec.Table, m *outgoingMessage) {
+	moved, _ := headers.Get(movedToHeader).(codec.Table)
+	if exchange, ok := moved.Get("exchange").(string); ok {
+		m.exchange = c.sourceExchangeName(exchange, m.source.queueChannelName)
+	} else if wasMovedTo(headers, m.source.queueChannelName) {
+		m.exchange, m.routingKey = "", c.queueName(m.source.queueChannelName)
+	}
+}
+
+func wasMovedTo(headers codec.Table, queue string) bool {
+	moved, _ := headers.Get(movedToHeader).(codec.Table)
+	return moved.Get("queue") == queue
+}
 
 // addXDeathHeaders adds RabbitMQ's x-death headers to a dead letter. The delivery then names the exchange that last received
 // the message.
@@ -36,14 +55,18 @@ func (c *connection) addXDeathHeaders(p *codec.Properties, headers codec.Table, 
 			list[i] = c.xDeathEntry(death, queue, c.sourceExchangeName(from, queue))
 			continue
 		}
-		first = c.xDeathEntry(death, queue, c.sourceExchangeName(m.publishedTo, queue))
+		exchange := c.sourceExchangeName(m.publishedTo, queue)
+		if wasMovedTo(headers, queue) {
+			exchange = ""
+		}
+		first = c.xDeathEntry(death, queue, exchange)
 		if p.Expiration != "" {
 			first = append(first, codec.Field{Name: "original-expiration", Value: p.Expiration})
 		}
 		list[i] = first
 	}
 	last, _ := deaths[0].(codec.Table)
-	if to, forwarded := last.Get("to").(string); forwarded { // otherwise it has returned from an error queue
+	if to, forwarded := last.Get("to").(string); forwarded && !wasMovedTo(headers, m.source.queueChannelName) { // without to, an operator has sent it back
 		m.exchange = c.sourceExchangeName(to, m.source.queueChannelName)
 	}
 	newest, _ := list[0].(codec.Table)

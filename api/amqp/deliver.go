@@ -34,7 +34,7 @@ type outgoingMessage struct {
 	fromQuorumQueue      bool // the queue is a quorum queue
 	attempt              int
 	publishedTo          string // the Leat channel that the message was published to
-	exchange, routingKey string // exchange and routing key; prepareProperties sets the exchange
+	exchange, routingKey string // exchange and routing key; prepareProperties sets the exchange, and may replace the key
 	payload              []byte
 	addedHeaders         []codec.Field // headers that the broker adds
 }

@@ -51,7 +51,7 @@ func (ch *channel) handleBasicGet(m *codec.BasicGet) error {
 	}
 	message := outgoingMessage{
 		unackedDelivery: unackedDelivery{source: from, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers, priority: d.Priority,
-		publishedTo: d.PublishedTo, redelivered: d.Redelivered, fromQuorumQueue: isQuorum(found), attempt: d.Attempt, causedBy: d.CausedBy,
+		publishedTo: d.PublishedTo, routingKey: d.RoutingKey, redelivered: d.Redelivered, fromQuorumQueue: isQuorum(found), attempt: d.Attempt, causedBy: d.CausedBy,
 	}
 	properties := c.prepareProperties(&message)
 	c.out.send(maxUnsentReplyBytes, func(b []byte) []byte {
@@ -59,7 +59,7 @@ func (ch *channel) handleBasicGet(m *codec.BasicGet) error {
 		defer ch.mu.Unlock()
 		b = appendMethod(b, ch.id, &codec.BasicGetOK{
 			DeliveryTag: ch.assignTag(message.unackedDelivery, m.NoAck), Redelivered: message.redelivered,
-			Exchange: message.exchange, RoutingKey: d.RoutingKey, MessageCount: left,
+			Exchange: message.exchange, RoutingKey: message.routingKey, MessageCount: left,
 		})
 		return codec.AppendContent(b, ch.id, properties, d.Payload, c.frameMax)
 	})

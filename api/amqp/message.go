@@ -43,7 +43,8 @@ func stringProperties(p *codec.Properties) [len(stringPropertyHeaders)]*string {
 // isReservedHeader reports whether the broker gives a header its own meaning.
 func isReservedHeader(name string) bool {
 	switch name {
-	case rawPropertiesHeader, ccKeysHeader, matchValuesHeader, timestampHeader, priorityHeader, deliveryModeHeader, propertyFlagsHeader, deathHistoryHeader:
+	case rawPropertiesHeader, ccKeysHeader, matchValuesHeader, timestampHeader, priorityHeader, deliveryModeHeader, propertyFlagsHeader, deathHistoryHeader,
+		movedToHeader:
 		return true
 	}
 	return slices.Contains(stringPropertyHeaders[:], name)
@@ -205,6 +206,7 @@ func (c *connection) encodeProperties(m *outgoingMessage) ([]byte, error) {
 	}
 	p := decodeProperties(m, table)
 	p.Headers.Delete(api.CausedByHeader) // a user's header of this name must not be mistaken for recorded causes
+	c.readdress(table, m)
 	c.addXDeathHeaders(&p, table, m)
 	if m.fromQuorumQueue {
 		addDeliveryCount(&p, table, m)
@@ -239,7 +241,8 @@ func propertiesFromHeaders(contentType string, priority uint8, table codec.Table
 			if present&codec.HasDeliveryMode == 0 {
 				p.DeliveryMode = 0
 			}
-		case f.Name == rawPropertiesHeader || f.Name == matchValuesHeader || f.Name == ccKeysHeader || f.Name == deathHistoryHeader || len(f.Name) > math.MaxUint8:
+		case f.Name == rawPropertiesHeader || f.Name == matchValuesHeader || f.Name == ccKeysHeader || f.Name == deathHistoryHeader || f.Name == movedToHeader ||
+			len(f.Name) > math.MaxUint8:
 		default:
 			p.Headers = append(p.Headers, f)
 		}

@@ -376,7 +376,7 @@ func runWithProgress[R, T any](c *call, wire func(R) T, run func(progress func(R
 func recoverResultOf(r commands.DeadLettersResult, errorQueues []string) api.RecoverResult {
 	return api.RecoverResult{
 		Recovered: r.Done, CircuitOpen: r.CircuitOpen, Remaining: r.Remaining, Failed: failedMessages(r.Failed), Position: r.Position,
-		Warning: r.Warning, ErrorQueues: errorQueues,
+		Warning: r.Warning, ErrorQueues: errorQueues, QueueFull: r.QueueFull, Kept: r.Kept,
 	}
 }
 

@@ -112,10 +112,11 @@ var returnObstacleDetails = map[string]string{
 	"source_gone":     "The queue in which the message failed was deleted. To move it anyway, name a target queue.",
 	"kept":            "Its queue has kept the dead letter, so a return would run the message twice. Use recover on that queue, unless that was done already. If the dead letter has been removed since, use republish.",
 	"delay_queue":     "The message has expired in a delay queue, or in a queue that is too new to tell, so it may not have failed. To send it back anyway, select it by that queue, by the reason expired, or by its ID.",
+	"queue_full":      "The queue to which it would go is full, and would evict messages. Try again when consumers have made room.",
 	"in_flight":       "A consumer of the error queue has the message.",
 	"delayed":         "The message is delayed in the error queue.",
 	"dead":            "The message is a dead letter of the error queue itself. Recover it there first.",
-	"busy":            "Another transaction holds the message or its key. Try again.",
+	"busy":            "Another transaction holds the message, its key, or the queue to which it would go. Try again.",
 	"not_found":       "There is no such message in this queue.",
 }
 

@@ -31,6 +31,7 @@ const (
 	LinkCycle           Code = "link_cycle"           // the link would lead back to its source
 	OrderLost           Code = "order_lost"           // the link would lead messages without order to a FIFO queue
 	MessageNotFound     Code = "message_not_found"    //
+	DeadLetterKept      Code = "dead_letter_kept"     // the message was forwarded by a queue that has kept its dead letter
 	MessageNotDead      Code = "message_not_dead"     // the message is not a dead letter, or is no longer one
 	MessageNotWaiting   Code = "message_not_waiting"  // the message is in flight, dead, or gone from its queue
 	Unroutable          Code = "unroutable"           // no link takes the message
@@ -87,7 +88,7 @@ var codes = []Code{
 	InvalidRequest, UnknownField, InvalidField, BatchEmpty, BatchTooLarge,
 	PayloadTooLarge, HeadersTooLarge, KeyTooLong, ReceiptMalformed,
 	ChannelNotFound, ChannelConflict, ChannelNotEmpty, ChannelInUse, QueueInUse, ConsumerDisconnected,
-	LinkNotFound, LinkConflict, LinkCycle, OrderLost, MessageNotFound, MessageNotDead, MessageNotWaiting, Unroutable,
+	LinkNotFound, LinkConflict, LinkCycle, OrderLost, MessageNotFound, MessageNotDead, DeadLetterKept, MessageNotWaiting, Unroutable,
 	DedupConflict, ProducerRefused, QueueFull, RateExceeded, EpochChanged, WrongLog, OffsetGone, OffsetAhead, StreamIsClosed, SequenceConflict, EventsGone, ArchiveDamaged, PositionAhead, PointNotFound, PointConflict, PointTaken, PointMoved, CommitBehind,
 	ProjectionNotFound, RelayNotFound, RelayConflict, MirrorNotFound, ScheduleNotFound,
 	RepublishNotFound, RepublishTaken, VersionConflict,

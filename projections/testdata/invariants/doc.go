@@ -31,6 +31,7 @@
 //     Only a held one may also leave by its TTL.
 //  13. Reports are true. The result of closing a circuit, and the kinds of dead letters, agree with the log.
 //  14. A return takes a waiting copy whose forward removed the dead letter, and makes one message with that one's queue and key.
+//     A move may undo several forwards, and then the same goes for each.
 //     A move may choose the queue. It may also take a message that was no dead letter, which keeps its key.
 //
 // The checker takes the order of positions for the order of commits. So a test that pauses or limits a queue, or corrects

@@ -1,6 +1,7 @@
 package invariants
 
 import (
+	"cmp"
 	"slices"
 	"time"
 )
@@ -46,9 +47,11 @@ type message struct {
 	probing                bool   // Leat has recovered it as a failed dead letter, and has yet to deliver it
 	expiredAtClose         bool   // an operator has recovered it too late, by closing its circuit
 
-	forwardOf   *message   // the dead letter of which it is the forwarded copy
-	forwardedIn string     // the transaction of that forward
-	redriven    []*message // the copies in queues that an operator has made of it
+	forwardOf    *message   // the dead letter of which it is the forwarded copy
+	forwardedFor string     // the reason of that death
+	forwardedIn  string     // the transaction of that forward
+	redriveOf    *message   // the message that an operator has sent here as this one
+	redriven     []*message // the copies in queues that an operator has made of it
 
 	place    int64   // in the order of its key
 	skipped  bool    // Leat must not recover it
@@ -146,9 +149,10 @@ func (c *Checker) copied(q *queue, e *Event) {
 			q.mayEvict, q.added = true, append(q.added, m)
 		case routing.Data.Cause == "dead_letter" && parent.key != nil: // a point parks a message that is in no queue
 			c.forwarded(parent, e)
-			m.forwardOf, m.forwardedIn = parent, e.Transaction
+			m.forwardOf, m.forwardedIn, m.forwardedFor = parent, e.Transaction, parent.reason
 		case routing.Data.Cause == "redrive":
 			parent.redriven = append(parent.redriven, m)
+			m.redriveOf = parent
 		}
 	}
 }
@@ -222,22 +226,55 @@ func (c *Checker) changed(q *queue, id int64, e *Event) {
 // returned checks rule 14.
 func (c *Checker) returned(m *message, e *Event) {
 	c.require(!m.expiredAt(e.At), 2, "returned after its expiry", m)
-	home := m.key
-	if dead := m.forwardOf; dead != nil {
-		c.require(dead.state == gone && dead.last.Transaction == m.forwardedIn, 14, "returned, although its queue had kept the dead letter", m)
-		home = dead.key
-	} else if !e.Data.Moved {
-		c.require(false, 14, "a message that was no dead letter was returned", m)
-		return
-	}
 	if len(m.redriven) != 1 {
 		c.require(false, 14, "not returned once", m)
 		return
 	}
 	to := m.redriven[0].key
+	home := m.key
+	undone := m.undoneForwards(to.queue, e.Data.Moved)
+	if len(undone) == 0 && !e.Data.Moved {
+		c.require(false, 14, "a message that was no dead letter was returned", m)
+		return
+	}
+	for _, forwarded := range undone {
+		dead := forwarded.forwardOf
+		c.require(dead.state == gone && dead.last.Transaction == forwarded.forwardedIn, 14, "returned, although its queue had kept the dead letter", m)
+		home = dead.key
+	}
 	c.require(to.name == home.name, 14, "returned with another key", m)
 	c.require(to.queue == home.queue || e.Data.Moved, 14, "not returned to the queue where it died", m)
 	c.require(to.queue != m.key.queue || !e.Data.Moved, 14, "moved to its own queue", m)
+}
+
+// undoneForwards returns the forwarded copies among a message and its ancestors whose forwards a return undoes, newest first. That is the
+// forward into its queue. A move also undoes those since the message left the target, or else since its first failure.
+func (m *message) undoneForwards(target *queue, moved bool) (undone []*message) {
+	var passed []*message
+	var lap []*queue // since the last redrive
+	own := false
+	for a := m; a != nil; a = cmp.Or(a.forwardOf, a.redriveOf) {
+		if a.forwardOf == nil {
+			lap = nil
+			continue
+		}
+		source := a.forwardOf.key.queue
+		if lap = append(lap, a.key.queue); a != m && slices.Contains(lap, source) { // a retry loop
+			break
+		}
+		passed = append(passed, a)
+		first := !own && a.key.queue == m.key.queue
+		own = own || first
+		switch {
+		case !moved && first:
+			return []*message{a}
+		case moved && source == target:
+			return passed
+		case moved && (first || a.forwardedFor != "expired"):
+			undone = passed
+		}
+	}
+	return undone
 }
 
 // removedByLeat checks rule 12.

@@ -58,9 +58,11 @@ cross join lateral (select c.id, c.name from leat.channels c where c.id = t.id a
 cross join lateral (
     select r.*, count(*) as runs, sum(count(*)) over () as sampled
     from (
-        select r.headers #>> '{leat-deaths,0,queue}' as source, r.headers #>> '{leat-deaths,0,reason}' as reason,
-            r.headers #>> '{leat-deaths,1,queue}' as earlier, r.expires_at is not null as expires
+        select d.deaths #>> '{0,queue}' as source, d.deaths #>> '{0,reason}' as reason, d.deaths #>> '{1,queue}' as earlier, r.expires_at is not null as expires
         from leat.queue_runs r
+        cross join lateral ( -- a message that has returned here stands for the failure before its own
+            select case when r.headers #>> '{leat-deaths,0,queue}' = c.name then (r.headers -> 'leat-deaths') - 0 else r.headers -> 'leat-deaths' end
+        ) d (deaths)
         where r.channel_id = c.id and r.state <= ` + stmt.Delayed + `
         limit $3
     ) r

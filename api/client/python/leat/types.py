@@ -915,7 +915,7 @@ class ExtendRequest(TypedDict):
 
 
 class FailedMessage(TypedDict):
-    code: Literal["message_not_dead", "message_not_found", "unroutable", "busy"]
+    code: Literal["message_not_dead", "message_not_found", "unroutable", "busy", "queue_full", "dead_letter_kept"]
     detail: str
     id: int
 
@@ -932,7 +932,7 @@ class FailedReturn(TypedDict):
     detail: str
     """the reason in words"""
     id: int
-    reason: Literal["not_dead_letter", "forbidden", "source_gone", "kept", "delay_queue", "in_flight", "delayed", "dead", "busy", "not_found"]
+    reason: Literal["not_dead_letter", "forbidden", "source_gone", "kept", "delay_queue", "in_flight", "delayed", "dead", "busy", "not_found", "queue_full"]
 
 
 class Failure(TypedDict):
@@ -2399,11 +2399,15 @@ class RecoverResult(TypedDict):
     """only if nothing was recovered: the queues to which this queue has moved its dead letters, and where they still wait; without those that the user may not see"""
     failed: list[FailedMessage]
     """with ids: messages that stay as they were, and why"""
+    kept: NotRequired[int]
+    """with to, and filter or all: dead letters that stay because they would reach a queue that has forwarded them, and has kept them too"""
     position: int
     """position of the log; a query with this minPosition sees the change"""
+    queueFull: NotRequired[int]
+    """with filter or all: dead letters that stay because a queue that evicts has no room for them"""
     recovered: int
     remaining: int
-    """with filter or all: selected dead letters that stay, circuitOpen included"""
+    """with filter or all: selected dead letters that stay, including circuitOpen, queueFull and kept"""
     warning: NotRequired[str]
     """with ids: present if a recovered message overtakes earlier dead letters of its key, which its circuit may still deliver"""
 
@@ -2678,7 +2682,7 @@ ReturnFilter = TypedDict(
         "diedBefore": "NotRequired[str]",
         # error class that the last consumer gave; "": it gave none
         "errorClass": "NotRequired[str]",
-        # the queue in which they failed
+        # the queue in which they failed; with to, also an earlier one that has forwarded them, whose failure the other fields then describe
         "from": "NotRequired[str]",
         # why they failed there
         "reason": "NotRequired[Literal[\"rejected\", \"non_retryable\", \"retries_exhausted\", \"expired\", \"circuit_open\", \"queue_full\"]]",
@@ -2946,7 +2950,7 @@ class SkippedReturns(TypedDict):
     detail: str
     """the reason in words"""
     messages: int
-    reason: Literal["not_dead_letter", "forbidden", "source_gone", "kept", "delay_queue", "in_flight", "delayed", "dead", "busy", "not_found"]
+    reason: Literal["not_dead_letter", "forbidden", "source_gone", "kept", "delay_queue", "in_flight", "delayed", "dead", "busy", "not_found", "queue_full"]
 
 Statistics = TypedDict(
     "Statistics",

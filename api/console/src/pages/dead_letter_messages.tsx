@@ -378,10 +378,10 @@ function selectionOf({ channel: _, ...filter }: Chosen, picked: DeadLetter[], gr
 /** What a command did, and which messages stay. */
 function resultOf(
   done: ComponentChildren,
-  { circuitOpen = 0, remaining = 0, failed = [], warning }: Partial<Schemas['RecoverResult']> = {},
+  { circuitOpen = 0, queueFull = 0, kept = 0, remaining = 0, failed = [], warning }: Partial<Schemas['RecoverResult']> = {},
   expired = 0,
 ) {
-  const others = remaining - circuitOpen
+  const others = remaining - circuitOpen - queueFull - kept
   return (
     <Note kind={remaining + failed.length + expired > 0 || warning ? 'warn' : 'good'}>
       <p>{done}</p>
@@ -390,6 +390,18 @@ function resultOf(
       {circuitOpen > 0 && (
         <p>
           {many(circuitOpen, 'dead letter stays', 'dead letters stay')}, because the circuit of their routing key is not closed.
+        </p>
+      )}
+      {queueFull > 0 && (
+        <p>
+          {many(queueFull, 'dead letter stays', 'dead letters stay')}, because a full queue would evict messages. Try again when
+          consumers have made room.
+        </p>
+      )}
+      {kept > 0 && (
+        <p>
+          {many(kept, 'dead letter stays', 'dead letters stay')}, because the queue that has forwarded them has kept them too.
+          Recover them there.
         </p>
       )}
       {others > 0 && (

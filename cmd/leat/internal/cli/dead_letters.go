@@ -229,6 +229,8 @@ func (m *messageIDsFlag) Type() string { return "message-id" }
 
 const someRefusedExitHelp = "\nExit code 5: some of the ids were refused; the command has processed the others."
 
+const someLeftExitHelp = "\nExit code 5: some of the ids were refused, or some messages stay because a queue that evicts has no room for them."
+
 func deadLettersRecoverCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "recover <queue>",
@@ -236,7 +238,8 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		Long: "Recover dead letters into their queue, with the same ids and before all newer messages of their\n" +
 			"routing key. With --to, they become new messages of another channel. Dead letters that you select by\n" +
 			"a filter or by --all stay dead letters while the circuit of their key is not closed. If you interrupt\n" +
-			"the command, recovered messages stay recovered, and you can run it again." + someRefusedExitHelp,
+			"the command, recovered messages stay recovered, and you can run it again." + someLeftExitHelp +
+			"\nWith --to, it also means that some stay because the queue that has forwarded them has kept them too.",
 		Example: "  leat dead-letters recover orders --id 4711\n" +
 			"  leat dead-letters recover orders --reason retries_exhausted --after 2h\n" +
 			"  leat dead-letters recover orders --all --ttl 1h",
@@ -259,13 +262,7 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		}
 		foundNone := result.Recovered+result.Remaining+result.CircuitOpen == 0 && ids == nil
 		err = c.show(result, func(t *table) {
-			text := fmt.Sprintf("%d recovered", result.Recovered)
-			if result.CircuitOpen > 0 {
-				text += fmt.Sprintf(", %d left because their circuits are not closed", result.CircuitOpen)
-			}
-			if others := result.Remaining - result.CircuitOpen; others > 0 {
-				text += fmt.Sprintf(", %d left", others)
-			}
+			text := recoverySummary(&result)
 			if foundNone {
 				text += ": " + c.whyNoDeadLetter()
 			}
@@ -279,9 +276,30 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		if foundNone && len(result.ErrorQueues) == 0 && !c.machineReadable { // the queue may be an error queue itself
 			c.noteErrorQueues(c.fetchErrorQueuesForHint())
 		}
+		if err == nil && result.QueueFull+result.Kept > 0 {
+			return errSomeUnchanged
+		}
 		return errorIfAnyFailed(err, result.Failed)
 	})
 	return cmd
+}
+
+// recoverySummary counts the recovered messages, and the others by the reason why they stay.
+func recoverySummary(result *api.RecoverResult) string {
+	text := fmt.Sprintf("%d recovered", result.Recovered)
+	if result.CircuitOpen > 0 {
+		text += fmt.Sprintf(", %d left because their circuits are not closed", result.CircuitOpen)
+	}
+	if result.QueueFull > 0 {
+		text += fmt.Sprintf(", %d left because a full queue would evict messages (queue_full): try again when consumers have made room", result.QueueFull)
+	}
+	if result.Kept > 0 {
+		text += fmt.Sprintf(", %d left because the queue that has forwarded them has kept them too (kept): recover them there", result.Kept)
+	}
+	if others := result.Remaining - result.CircuitOpen - result.QueueFull - result.Kept; others > 0 {
+		text += fmt.Sprintf(", %d left", others)
+	}
+	return text
 }
 
 func (c *call) recoverDeadLetters(request api.RecoverRequest) (api.RecoverResult, error) {

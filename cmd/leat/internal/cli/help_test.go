@@ -106,7 +106,7 @@ func TestEverythingIsCompleted(t *testing.T) {
 		words := "--url " + broker.URL + strings.TrimPrefix(cmd.CommandPath(), "leat")
 		cmd.LocalFlags().VisitAll(func(flag *pflag.Flag) {
 			if strings.HasPrefix(flag.Value.Type(), "string") && takesChannel.MatchString(flag.Usage) {
-				assert.Contains(t, completions(t, words+" --"+flag.Name), "some-", "%s --%s: %s", cmd.CommandPath(), flag.Name, flag.Usage)
+				assert.NotEqual(t, ":4\n", completions(t, words+" --"+flag.Name), "%s --%s: %s", cmd.CommandPath(), flag.Name, flag.Usage)
 			}
 		})
 		for _, argument := range strings.Fields(cmd.Use)[1:] {

@@ -21,7 +21,7 @@ func deadLettersReturnCommand(c *cli) *cobra.Command {
 			"only to the queue in which it last failed, with the routing key that it had there. The filters select by\n" +
 			"that key and that failure. With --to, the messages go to that queue instead, also those that no queue has\n" +
 			"forwarded. What cannot return stays, and is counted with its reason. If you interrupt the command, you can\n" +
-			"run it again." + someRefusedExitHelp,
+			"run it again." + someLeftExitHelp,
 		Example: "  leat dead-letters return failed --id 4711\n" +
 			"  leat dead-letters return failed --from billing --error-class Timeout --after 2h\n" +
 			"  leat dead-letters return failed --all\n" +
@@ -102,7 +102,8 @@ func (c *call) showReturn(request *api.ReturnRequest, result *api.ReturnResult) 
 			c.adviseErrorQueues(t)
 		}
 	})
-	if err == nil && len(result.Failed) > 0 {
+	noRoom := slices.ContainsFunc(result.Skipped, func(s api.SkippedReturns) bool { return s.Reason == "queue_full" })
+	if err == nil && (len(result.Failed) > 0 || noRoom) {
 		return errSomeUnchanged
 	}
 	return err
