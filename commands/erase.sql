@@ -135,12 +135,6 @@ language sql immutable as $$
     select bool_and(headers @> (w.pair -> 0) or headers @> (w.pair -> 1)) from jsonb_array_elements(wanted) w (pair)
 $$;
 
--- Returns ids as a set that a scan can test quickly.
-create function leat_core.id_set(ids bigint[]) returns int8multirange
-language sql immutable as $$
-    select coalesce(range_agg(int8range(i, i, '[]')), '{}') from unnest(ids) i
-$$;
-
 -- Returns the events in [low, high) that published or copied these messages.
 create function leat_core.arrivals_of(origins bigint[], low bigint, high bigint) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$

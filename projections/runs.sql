@@ -1,6 +1,12 @@
 -- A run is a row of leat.queue_runs: a batch of messages in the same state. Messages change in three steps: lock their
 -- runs, split the runs so that they have no other messages, and move the runs by an event.
 
+-- Returns ids as a set that a scan can test quickly.
+create function leat_core.id_set(ids bigint[]) returns int8multirange
+language sql immutable as $$
+    select coalesce(range_agg(int8range(i, i, '[]')), '{}') from unnest(ids) i
+$$;
+
 -- Splits locked runs so that the wanted messages have runs of their own, and returns these runs. If wanted is null, all
 -- messages are wanted. The id ranges of the parts do not overlap, so a requeued message keeps its place in the order.
 -- Dead letters of a standard queue are exempt, because they are unordered.
