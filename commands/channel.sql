@@ -136,7 +136,7 @@ begin
             for update of s), 0);
     end if;
     perform leat_core.need_views();
-    perform leat_core.place_unplaced();
+    perform leat_core.place_unplaced(leat_core.scope_of(array[channel.id]));
     return (
         select coalesce(sum(cardinality(r.ids)), 0)
         from (

@@ -101,6 +101,21 @@ func TestTasksGoOnBesideFailingChannels(t *testing.T) {
 	b.verify()
 }
 
+// A publish with an old snapshot leaves its message in leat.unplaced, for others to place.
+func TestUnplacedMessageFailsOnlyItsChannel_Long(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	for _, queue := range []string{"broken", "q", "unused"} {
+		b.declare(queue, commands.FIFO, commands.PolicyPatch{})
+	}
+	exec(t, b.pool, `begin isolation level repeatable read; select leat.publish('broken', '1', 'k'); commit`)
+	b.breakChannels(t, "queue_runs")
+	b.publishTexts("q", "k", "1")
+	_, err := b.Change(ctx, "test", commands.DeleteChannel{Name: "unused"})
+	require.NoError(t, err)
+	require.ErrorContains(t, b.tryTask("sweep"), "channel broken")
+}
+
 func TestRecountGoesOnBesideAFailingChannel_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

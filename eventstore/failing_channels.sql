@@ -4,3 +4,9 @@ create function leat_core.in_scope(channel integer, scope int4multirange) return
 language sql immutable as $$
     select coalesce(scope @> channel, true)
 $$;
+
+-- Returns the scope that has these channels.
+create function leat_core.scope_of(channels integer[]) returns int4multirange
+language sql immutable as $$
+    select coalesce(range_agg(int4range(u.id, u.id, '[]')), '{}') from unnest(channels) u (id)
+$$;

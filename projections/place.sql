@@ -89,7 +89,7 @@ begin
         -- With wait, the transaction may belong to an SQL caller and stay open for long. Such a transaction must not
         -- move the messages of other publishers out of leat.unplaced.
         if not wait then
-            perform leat_core.place_unplaced();
+            perform leat_core.place_unplaced(leat_core.scope_of(queues));
         end if;
         -- Older messages of the same keys may still wait in leat.unplaced. The new messages then
         -- wait behind them.

@@ -223,7 +223,7 @@ begin
     elsif due.full_at is not null then
         -- Add what has just come due in other queues. Looking further back would read the whole backlog in each sweep.
         others := leat_core.lock_overdue(now_, greatest(due.full_at + interval '1 microsecond', now_ - interval '1 s'), expired_by, page, fifo,
-            coalesce(scope, '{(,)}') - (select range_agg(int4range(u.id, u.id, '[]')) from unnest(due.channels) u (id)));
+            coalesce(scope, '{(,)}') - leat_core.scope_of(due.channels));
         due.runs := due.runs || others.runs;
         due.channels := due.channels || others.channels;
         due.keys := due.keys || others.keys;
