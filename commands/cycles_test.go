@@ -2,6 +2,7 @@ package commands_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -49,7 +50,7 @@ func (b broker) deaths() []string {
 		where e.kind = 'message.dead_lettered' order by e.position`)
 }
 
-// One publish evicts at most one message from each queue, however their dead-letter targets are connected.
+// One publish evicts only what it has to, however the dead-letter targets of full queues are connected.
 func TestEvictionsEndInCycles(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -64,7 +65,9 @@ func TestEvictionsEndInCycles(t *testing.T) {
 		{"two error queues behind two exchanges", func(b broker) {
 			b.fanOut("y", "b", "c")
 			b.fanOut("x", "y")
-			b.forward("x", "a", "b", "c")
+			b.forward("x", "a")
+			b.publishTexts("a", "a", numbered(beyondTheStack)...) // leaves only forwarded messages in b and c
+			b.forward("x", "b", "c")
 		}, []string{"a", "b*", "c*"}},
 		{"a ring of queues", func(b broker) {
 			b.forward("b", "a")
@@ -82,6 +85,10 @@ func TestEvictionsEndInCycles(t *testing.T) {
 			b.link("open", "a", commands.Match{})
 			b.forward("open", "a")
 		}, []string{"a*"}},
+		{"a queue that is bound to its own target, beside an error queue", func(b broker) {
+			b.fanOut("x", "a", "b")
+			b.forward("x", "a", "b")
+		}, []string{"a*", "b*"}},
 		{"a link back that does not match", func(b broker) {
 			b.declare("open", commands.Standard, commands.PolicyPatch{})
 			b.exchange("x", commands.Topic)
@@ -102,8 +109,9 @@ func TestEvictionsEndInCycles(t *testing.T) {
 				b.fullQueue(queue, beyondTheStack)
 			}
 			test.connect(b)
+			before := len(b.deaths())
 			b.publishTexts("a", "a", "one more")
-			require.Equal(t, test.deaths, b.deaths())
+			require.Equal(t, test.deaths, b.deaths()[before:])
 			for _, queue := range []string{"a", "b", "c"} {
 				require.Contains(t, b.states(queue), fmt.Sprint("ready:", beyondTheStack))
 			}
@@ -116,14 +124,14 @@ func TestEvictionsEndInCycles(t *testing.T) {
 func TestChainOfEvictionsHasALimit_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	for i := 34; i >= 0; i-- {
+	for i := 52; i >= 0; i-- {
 		b.fullQueue(fmt.Sprint("q", i), 1)
-		if i < 34 {
+		if i < 52 {
 			b.forward(fmt.Sprint("q", i+1), fmt.Sprint("q", i))
 		}
 	}
-	exec(t, b.pool, `select leat.publish('q0', '1'), leat.publish('q32', '2')`)
-	require.Equal(t, []string{"q30", "q31*", "q32", "q33"}, b.deaths()[30:])
+	exec(t, b.pool, `select leat.publish('q0', '1'), leat.publish('q51', '2')`)
+	require.Equal(t, []string{"q49", "q50*", "q51"}, b.deaths()[49:])
 	b.verify()
 }
 
@@ -152,25 +160,33 @@ func TestExpiriesEndInCycles(t *testing.T) {
 		name    string
 		connect func(b broker)
 		deaths  []string
+		open    string // the messages in a queue that forwards nothing
 	}{
 		{"an error queue that is its own target", func(b broker) {
 			b.fanOut("x", "b", "open")
 			b.forward("x", "a", "b")
-		}, []string{"a", "b*"}},
+		}, []string{"a", "b*"}, "ready:1"},
 		{"a ring through exchanges", func(b broker) {
 			b.fanOut("x", "b")
-			b.fanOut("y", "a")
+			b.fanOut("y", "a", "open")
 			b.forward("x", "a")
 			b.forward("y", "b")
-		}, []string{"a", "b*"}},
+		}, []string{"a", "b*"}, "ready:1"},
 		{"an exchange that leads only back", func(b broker) {
 			b.fanOut("x", "a")
 			b.forward("x", "a")
-		}, []string{"a*"}},
+		}, []string{"a*"}, ""},
+		{"a delay queue that is bound to every key", func(b broker) {
+			b.exchange("x", commands.Topic)
+			b.link("x", "b", topic("#"))
+			b.link("x", "open", topic("job"))
+			b.forward("x", "a")
+			b.setPolicy("b", commands.PolicyPatch{DeadLetterTo: new("x"), DeadLetterKey: new("job")})
+		}, []string{"a", "b*"}, "ready:1"},
 		{"an exchange whose other queue has yet to get the message", func(b broker) {
 			b.fanOut("x", "a", "open")
 			b.forward("x", "a")
-		}, []string{"a", "a*"}},
+		}, []string{"a*"}, "ready:1"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
@@ -186,8 +202,27 @@ func TestExpiriesEndInCycles(t *testing.T) {
 				exec(t, b.pool, `select leat.sweep(null)`)
 			}
 			require.Equal(t, test.deaths, b.deaths())
+			require.Equal(t, test.open, b.states("open"))
+			require.Equal(t, "dead:1", b.states(strings.TrimSuffix(test.deaths[len(test.deaths)-1], "*")))
 		})
 	}
+}
+
+// The copy of an expired message can evict one that the same sweep was about to expire.
+func TestSweepEvictsWhatItHasPicked(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.fullQueue("work", 1)
+	b.fullQueue("failed", 1)
+	b.fanOut("x", "failed")
+	for _, queue := range []string{"work", "failed"} {
+		b.ack(queue, b.receive(queue, 1)...)
+		b.setPolicy(queue, commands.PolicyPatch{DeadLetterTo: new("x"), DeadLetterExpired: new(true)})
+		b.publish(queue, commands.Message{TTL: time.Millisecond})
+	}
+	exec(t, b.pool, `select pg_sleep(0.002); select leat.sweep(null)`)
+	require.Equal(t, []string{"work", "failed*"}, b.deaths())
+	b.verify()
 }
 
 // BenchmarkEviction publishes to a full queue that forwards what it evicts.

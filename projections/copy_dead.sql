@@ -1,6 +1,8 @@
 -- Forwards messages that have just died for a reason to the channel entry, and along the links that lead on from there. Those that
--- have got a copy then leave the queue, unless it keeps its dead letters.
-create function leat_core.copy_dead(channel leat.channels, now_ timestamptz, actor text, entry leat.channels, runs tid[], reason text) returns void
+-- have got a copy then leave the queue, unless it keeps its dead letters. Unless targets is null, only those channels get copies.
+create function leat_core.copy_dead(
+    channel leat.channels, now_ timestamptz, actor text, entry leat.channels, runs tid[], reason text, targets integer[]
+) returns void
 language plpgsql as $$ -- runs under its callers' settings
 #variable_conflict use_variable
 declare
@@ -9,7 +11,7 @@ declare
 begin
     select range_agg(int8range(d.parent_id, d.parent_id, '[]')) into ids
     from unnest(dead) d
-    join leat_core.write_copies(dead, 'dead_letter', true) i on i.n = d.n
+    join leat_core.write_copies(dead, 'dead_letter', true, targets => targets) i on i.n = d.n
     where i.status = 'stored';
     if ids is not null and not channel.dead_letter_keep then
         perform leat_core.move_runs(now_, 'message.redriven', channel.id, actor, leat_core.split_runs(runs, ids), data => jsonb_build_object('to', entry.name));

@@ -139,13 +139,16 @@ $$;
 -- messages, unless data says that they are skipped. If the queue has a dead-letter channel, that channel gets copies. These
 -- never reach a FIFO queue or a non-AMQP stream, because declarations reject such routes.
 --
--- A message that expires or is evicted gets no copy if that would send it round in a cycle (cycles.sql).
-create function leat_core.dead_letter_runs(channel leat.channels, now_ timestamptz, actor text, reason text, data jsonb, runs tid[]) returns void
+-- Expiries and evictions must not send a message round in a cycle (cycles.sql). For such messages, targets names the only channels
+-- that get a copy.
+create function leat_core.dead_letter_runs(
+    channel leat.channels, now_ timestamptz, actor text, reason text, data jsonb, runs tid[], targets integer[] default null
+) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
     entry leat.channels;
     last  leat.channels := channel;
-    stuck tid[];
+    cycle record;
     fresh tid[]; -- the dead letters that have not been forwarded before
     keyed record;
 begin
@@ -154,20 +157,21 @@ begin
         last.amqp := channel.amqp - 'arguments' - 'policyArguments'; -- drop the AMQP arguments, so that the recursive call does not split by key again
         for keyed in select r.routing_key, array_agg(r.ctid) as runs from leat.queue_runs r where r.ctid = any (runs) group by 1 order by 1 loop
             last.dead_letter_to := leat_core.hold_amqp_queue(channel.amqp ->> 'vhost', keyed.routing_key);
-            perform leat_core.dead_letter_runs(last, now_, actor, reason, data, keyed.runs);
+            perform leat_core.dead_letter_runs(last, now_, actor, reason, data, keyed.runs, targets);
         end loop;
         return;
     end if;
     data := coalesce(data, '{}') || jsonb_build_object('reason', reason);
     select c.* into entry from leat.channels c where c.id = channel.dead_letter_to;
-    if entry.id is not null and reason in ('expired', 'queue_full') then
+    if entry.id is not null and targets is not null then
+        data := data || '{"cycle": true}';
+        channel.dead_letter_keep := true;
+    elsif entry.id is not null and reason in ('expired', 'queue_full') then
         runs := leat_core.unmix_runs(runs);
-        stuck := leat_core.cyclic_runs(channel, entry, reason, runs);
-        if stuck <> '{}' then
-            last.dead_letter_to := null;
-            perform leat_core.dead_letter_runs(last, now_, actor, reason, data || '{"cycle": true}', stuck);
-            runs := array(select u.tid from unnest(runs) u (tid) where u.tid <> all (stuck));
-        end if;
+        for cycle in select * from leat_core.find_cycles(channel, entry, reason, runs) loop
+            perform leat_core.dead_letter_runs(channel, now_, actor, reason, data, cycle.cyclic, cycle.targets);
+            runs := array(select unnest(runs) except select unnest(cycle.cyclic));
+        end loop;
     end if;
     if runs = '{}' then
         return;
@@ -186,8 +190,8 @@ begin
     else
         fresh := (leat_core.move_runs(now_, 'message.dead_lettered', channel.id, actor, leat_core.unmix_runs(runs), data => data)).runs;
     end if;
-    if entry.id is not null and fresh <> '{}' then
-        perform leat_core.copy_dead(channel, now_, actor, entry, fresh, reason);
+    if entry.id is not null and fresh <> '{}' and targets is distinct from '{}' then
+        perform leat_core.copy_dead(channel, now_, actor, entry, fresh, reason, targets);
     end if;
 end
 $$;

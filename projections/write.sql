@@ -334,17 +334,24 @@ end
 $$;
 
 -- Writes copies of messages that share their source and their channel. Returns a row for each copy that reaches a
--- channel, and one for each message that was not stored.
-create function leat_core.write_copies(messages leat.arrival[], cause text, wait boolean, timeout_ms integer default 0)
+-- channel, and one for each message that was not stored. Unless targets is null, links lead only to those channels.
+create function leat_core.write_copies(messages leat.arrival[], cause text, wait boolean, timeout_ms integer default 0, targets integer[] default null)
 returns table (n integer, status leat.write_status, dead boolean)
 language plpgsql set search_path = '' as $$
 declare
-    w leat.written;
+    w           leat.written;
+    msg_indexes integer[];
+    channels    integer[];
+    keys        text[];
 begin
+    if targets is not null then
+        select r.* into msg_indexes, channels, keys from leat_core.route_copies(messages, targets) r;
+    end if;
     w := (
         select leat_core.write_messages(messages[1].channel_id, wait, array_agg(m.routing_key), null, array_agg(m.actor), array_agg(m.headers),
             priorities => array_agg(m.priority), expires_ats => array_agg(m.expires_at), requests => array_agg(m.request), timeout_ms => timeout_ms,
-            cause => cause, source => messages[1].source_id, parents => array_agg(m.parent_id), origins => array_agg(m.origin_id))
+            cause => cause, source => messages[1].source_id, parents => array_agg(m.parent_id), origins => array_agg(m.origin_id),
+            msg_indexes => msg_indexes, channels => channels, keys => keys)
         from unnest(messages) m
         having count(*) > 0);
     return query
