@@ -109,12 +109,27 @@ type CopyConfig struct {
 // gives up if a response breaks off before it has brought an event, or if no broker responds within a few attempts.
 func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, config CopyConfig) (last domain.Position, err error) {
 	copied := &eventCopier{to: w}
+	if f.OnOmitted != nil {
+		f.OnOmitted = withoutRepeats(f.OnOmitted)
+	}
 	if f.Follow {
 		err = c.followEvents(ctx, copied, f, config)
 	} else {
 		err = c.copyExistingEvents(ctx, copied, f)
 	}
 	return copied.lastPosition, err
+}
+
+// withoutRepeats passes each omission on once. A later response repeats those of the first, but it can also have a new one,
+// if retention has run in between.
+func withoutRepeats(report func(api.Omission)) func(api.Omission) {
+	reported := map[api.Omission]bool{}
+	return func(o api.Omission) {
+		if !reported[o] {
+			reported[o] = true
+			report(o)
+		}
+	}
 }
 
 // copyExistingEvents is CopyEvents without Follow.
@@ -124,7 +139,6 @@ func (c *Client) copyExistingEvents(ctx context.Context, copied *eventCopier, f 
 		return err
 	}
 	c = c.withLogID(domain.LogID(response.Header.Get(api.LogHeader))) // another database must not take over the position
-	f.OnOmitted = nil                                                 // the first response has named all omissions
 	for {
 		cut := copied.copyBody(response.Body)
 		_ = response.Body.Close()

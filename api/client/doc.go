@@ -64,5 +64,5 @@
 //   - A Publisher, within RetryFor, if the server has not stored the message or it has a dedupId.
 //   - Append and Update, for a minute after a lost response.
 //   - A read, once, if its connection breaks before the response begins.
-//   - Subscribe, Consume, and CopyEvents with Follow, which reconnect.
+//   - Subscribe, Consume and CopyEvents, which reconnect.
 package client

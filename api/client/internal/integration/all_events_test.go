@@ -118,6 +118,25 @@ func TestCopyEventsStaysInItsLog(t *testing.T) {
 	require.ErrorContains(t, err, "409")
 }
 
+// Retention drops the oldest events while a copy reads towards them, so only the second response says that they are missing.
+func TestCopyEventsReportsLaterOmissions(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Get("to") == "9" {
+			w.Header().Set("Leat-Omitted", `[{"reason":"gap"}]`)
+			_, _ = w.Write([]byte(`{"position":9,"at":""}` + "\n" + `{"posi`))
+			return
+		}
+		w.Header().Set("Leat-Omitted", `[{"reason":"retention"},{"reason":"gap"}]`)
+	}))
+	t.Cleanup(server.Close)
+	var reasons []string
+	filter := client.EventsFilter{To: 9, Backwards: true, OnOmitted: func(o api.Omission) { reasons = append(reasons, o.Reason) }}
+	_, err := connect(t, server.URL).CopyEvents(t.Context(), io.Discard, filter, client.CopyConfig{})
+	require.NoError(t, err)
+	require.Equal(t, []string{"gap", "retention"}, reasons)
+}
+
 // With a real broker, CopyEvents writes the existing events and then new ones, until its
 // context ends.
 func TestCopyEventsFollows(t *testing.T) {
