@@ -23,7 +23,7 @@ type deadLetterSelectionFlags struct {
 func addDeadLetterSelectionFlags(cmd *cobra.Command) *deadLetterSelectionFlags {
 	f := &deadLetterSelectionFlags{}
 	flags := cmd.Flags()
-	flags.StringArrayVar(&f.ids, "id", nil, "only these messages: ids separated by commas, @FILE with a list or an export, or - for stdin (repeatable)")
+	flags.StringArrayVar(&f.ids, "id", nil, "only these messages: ids separated by commas, a file with a list or an export, or - for stdin (repeatable)")
 	flags.StringVarP(&f.routingKey, "key", "k", "", "only dead letters with this routing key")
 	flags.BoolVar(&f.all, "all", false, "all dead letters of the queue")
 	flags.BoolVar(&f.withoutRoutingKey, "without-key", false, "only dead letters that have no routing key")
