@@ -50,6 +50,23 @@ func TestCatchUpJoinsPages(t *testing.T) {
 	require.Equal(t, "[]", b.must(t, http.StatusOK, http.MethodGet, "s?offset="+r.next(), "").body)
 }
 
+// A cache that revalidates a full response must learn that it is no longer the end of the stream.
+func TestETagChangesWhenAResponseIsNoLongerUpToDate(t *testing.T) {
+	t.Parallel()
+	_, url := dbtest.BorrowURL(t)
+	b := serve(t, url)
+	const textType = "Content-Type: text/plain"
+	b.must(t, http.StatusCreated, http.MethodPut, "s", strings.Repeat("x", 8<<20), textType)
+	cached := b.must(t, http.StatusOK, http.MethodGet, "s", "")
+	require.Equal(t, "true", cached.header.Get("Stream-Up-To-Date"))
+
+	b.must(t, http.StatusNoContent, http.MethodPost, "s", "more", textType)
+	fresh := b.must(t, http.StatusOK, http.MethodGet, "s", "", "If-None-Match: "+cached.header.Get("ETag"))
+	require.Equal(t, cached.next(), fresh.next())
+	require.Empty(t, fresh.header.Get("Stream-Up-To-Date"))
+	b.must(t, http.StatusNotModified, http.MethodGet, "s", "", "If-None-Match: "+fresh.header.Get("ETag"))
+}
+
 // Each kind of append takes more messages than a publish, and stores all or none. A response ends at the same limit.
 func TestLargeAppends_Long(t *testing.T) {
 	t.Parallel()

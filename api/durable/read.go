@@ -93,6 +93,9 @@ func (s *Server) servePage(w http.ResponseWriter, r *Request, state *queries.Dur
 	if closed {
 		tag += ":c"
 	}
+	if !whole { // a 304 cannot remove Stream-Up-To-Date from a cached response
+		tag += ":m"
+	}
 	if page.erased > 0 { // change the ETag, so that caches drop erased payloads
 		tag += ":e" + strconv.Itoa(page.erased)
 	}
