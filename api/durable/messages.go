@@ -53,19 +53,14 @@ func messagesOf(r *Request, contentType string) ([]commands.Message, error) {
 	return messages, nil
 }
 
-// reserveMemory charges messages to the input budget. Appends that are larger than a publish take turns, because the
-// protocol's JavaScript producer sends five at once, and gives up at the first 503.
+// reserveMemory charges messages to the input budget. Appends take turns, because the protocol's JavaScript producer
+// sends five at once, and gives up at the first 503.
 func reserveMemory(ctx context.Context, messages int) error {
 	account := budget.AccountOf(ctx)
-	size := budget.Message * int64(messages)
-	switch {
-	case account == nil:
+	if account == nil {
 		return nil
-	case messages > strict.MaxMessages:
-		return budget.TakeInTurn(ctx, account, size)
-	default:
-		return account.Take(size)
 	}
+	return budget.TakeInTurn(ctx, account, budget.Message*int64(messages))
 }
 
 // eachElement passes the elements of a JSON array to visit without copying, and any other body as one element. It

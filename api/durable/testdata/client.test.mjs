@@ -48,6 +48,15 @@ test('batches that together exceed the input budget take turns, and a long histo
   expectSame(history.flat(), values)
 })
 
+test('several producers import rows of ordinary size at once', async () => {
+  const values = Array.from({ length: 42_000 }, (_, n) => ({ n, text: 'x'.repeat(100) })) // about 8,500 in a batch
+  const targets = await Promise.all(Array.from({ length: 5 }, create))
+  expect((await Promise.all(targets.map((target) => produce(target, values)))).flat()).toEqual([])
+  for (const target of targets) {
+    expectSame(await read({ url: target.url }), values)
+  }
+})
+
 test('a batch of more than 100,000 messages is refused whole, and smaller batches help', async () => {
   const target = await create()
   const digits = Array.from({ length: 100_001 }, (_, n) => n % 10)

@@ -7,6 +7,8 @@
 // all of it, and small input a reserve on top. So ordinary clients continue while large ones are held back.
 // Above all of these lie the reserves of package priority: one for quiet channels, and one for input that finishes accepted work.
 //
+// What Durable Streams appends decode from their bodies has separate room, for which they wait (TakeInTurn).
+//
 // Publishes over HTTP are also limited in number, because a waiting request costs memory however small its body is.
 package budget
 
@@ -40,7 +42,8 @@ type Pool struct {
 	size      int64
 	used      atomic.Int64
 	publishes *waitingPublishes
-	turns     *semaphore.Weighted // the bytes of the charges that TakeInTurn has let through
+	turns     *semaphore.Weighted // the room for the charges that have waited for their turn
+	inTurn    atomic.Int64        // the bytes taken from turns
 }
 
 // New returns a pool of size bytes, or of Default for 0.
@@ -54,7 +57,7 @@ func New(size int64) *Pool {
 }
 
 // Used returns the number of bytes currently reserved in the pool.
-func (p *Pool) Used() int64 { return p.used.Load() }
+func (p *Pool) Used() int64 { return p.used.Load() + p.inTurn.Load() }
 
 // Share returns the cap on how much of one account's memory counts against the pool. The cap lets any valid request fit
 // on an idle broker. Because usage beyond it is not counted, a caller whose input has no other limit must reject input
@@ -96,16 +99,22 @@ func (a *Account) Take(n int64) error { return a.take(n, a.heldBytes+n > a.pool.
 // client may leave open indefinitely.
 func (a *Account) TakeBulk(n int64) error { return a.take(n, true) }
 
-// TakeInTurn is Take for a client that sends several large requests at once, and does not repeat a refused one. It first waits
-// until such charges together fit into the pool's Share, so that they do not refuse each other. An account may call it
-// once before it is closed. It is no method, because those of Account are visible to users.
+// TakeInTurn is Take for a client that does not repeat a refused request: it waits instead, and fails only if ctx ends.
+// Such charges have a room of their own, as large as the pool's Share, so that neither the bodies of waiting requests nor
+// other input can take it. A small account does not wait behind large ones while the pool has room for it.
+//
+// An account may call it once before it is closed. It is no method, because those of Account are visible to users.
 func TakeInTurn(ctx context.Context, a *Account, n int64) error {
+	if a.heldBytes+n <= Small && a.Take(n) == nil {
+		return nil
+	}
 	turn := min(n, a.pool.Share())
 	if err := a.pool.turns.Acquire(ctx, turn); err != nil {
 		return err
 	}
 	a.turnBytes = turn
-	return a.Take(n)
+	a.pool.inTurn.Add(turn)
+	return nil
 }
 
 func (a *Account) take(n int64, bulk bool) error {
@@ -165,6 +174,7 @@ func (a *Account) Release(n int64) {
 func (a *Account) Close() {
 	a.Release(a.heldBytes)
 	if a.turnBytes > 0 {
+		a.pool.inTurn.Add(-a.turnBytes)
 		a.pool.turns.Release(a.turnBytes)
 		a.turnBytes = 0
 	}

@@ -44,6 +44,40 @@ func TestAcceptedWorkHasAReserve(t *testing.T) {
 	require.EqualValues(t, 8<<20, fill(priority.Settlement, 1<<20))
 }
 
+// However full the pool is, a charge whose turn has come gets its room, and takes none from acks.
+func TestWaitingBodiesLeaveRoomForTheTurn(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		pool := budget.New(64 << 20)
+		accounts := make([]budget.Account, 64)
+		for i := range accounts {
+			accounts[i] = pool.Account()
+			require.NoError(t, accounts[i].Take(1<<20))
+		}
+		served := make(chan *budget.Account, len(accounts))
+		for i := range accounts {
+			go func() {
+				if budget.TakeInTurn(t.Context(), &accounts[i], 4<<20) == nil {
+					served <- &accounts[i]
+				}
+			}()
+		}
+		synctest.Wait()
+		require.Len(t, served, 8)
+		require.EqualValues(t, 96<<20, pool.Used())
+
+		small, ack := pool.Account(), pool.AccountFor(priority.Settlement)
+		require.NoError(t, budget.TakeInTurn(t.Context(), &small, budget.Message), "a small append passes the line")
+		require.NoError(t, ack.Take(4<<20))
+		small.Close()
+		ack.Close()
+		for range accounts {
+			(<-served).Close()
+		}
+		require.Zero(t, pool.Used())
+	})
+}
+
 func TestLargeChargesTakeTurns(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
