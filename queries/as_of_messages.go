@@ -52,7 +52,7 @@ func (q *Queries) messagesAsOf(
 			var end *eventstore.MessageID
 			err := tx.QueryRow(ctx, pageEndSQL, m.Position, channel, after, state, wanted).Scan(&end)
 			if err == nil {
-				rows, err = stmt.Collect(ctx, tx, withTotal(scanMessage), messagesAsOfSQL, channel, after, limit+1, state, f.Payload, request.MaxPageBytes,
+				rows, err = stmt.Collect(ctx, tx, withTotal(scanMessage), messagesAsOfSQL, channel, after, limit+1, state, f.Payload, request.PageBytes(ctx),
 					f.deadLetterCauseArg(), stmt.OptionalTime(f.DiedAfter), stmt.OptionalTime(f.DiedBefore), f.RoutingKey, m.Position, m.At, end)
 			}
 			if err != nil || end == nil || len(rows) > 0 && rows[0].total > limit {

@@ -318,7 +318,7 @@ func (q *Queries) currentMessages(
 		}
 		sql := messagesSQL
 		args := []any{
-			id, after, limit + 1, state, f.Payload, request.MaxPageBytes, f.deadLetterCauseArg(),
+			id, after, limit + 1, state, f.Payload, request.PageBytes(ctx), f.deadLetterCauseArg(),
 			stmt.OptionalTime(f.DiedAfter), stmt.OptionalTime(f.DiedBefore),
 		}
 		if f.RoutingKey != nil {

@@ -91,7 +91,7 @@ func (p *StreamPage) fill(ctx context.Context, conn *pgx.Conn, s streamBounds, p
 	}
 	cursor := streamlog.Cursor{Channel: s.id, Next: s.readFrom}
 	below := min(s.end, s.readFrom+eventstore.Offset(look))
-	for room := request.MaxPageBytes; cursor.Next < below && room > 0 && len(p.Messages) < limit; {
+	for room := request.PageBytes(ctx); cursor.Next < below && room > 0 && len(p.Messages) < limit; {
 		read, err := cursor.Read(ctx, conn, below, room)
 		if err != nil || len(read.Messages) == 0 {
 			return err

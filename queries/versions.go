@@ -99,7 +99,7 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 		basis                pgtype.FlatArray[int64]
 		valid, audited, gap  pgtype.Bool
 	)
-	rows, _ := q.pool.Query(ctx, keyPageSQL, stream, key, f.From, f.Backwards, limit, request.MaxPageBytes, f.Snapshot, known)
+	rows, _ := q.pool.Query(ctx, keyPageSQL, stream, key, f.From, f.Backwards, limit, request.PageBytes(ctx), f.Snapshot, known)
 	_, err = pgx.ForEachRow(rows, append(row.scanTargets(), &head, &first, &trimmed, &spent, &basis, &valid, &audited, &gap), func() error {
 		if head.Valid {
 			return nil
@@ -183,7 +183,7 @@ func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (k
 		head.Message = last.message(head.RoutingKey)
 		return head, err
 	}
-	keys, err = stmt.WithGenericPlan(ctx, q.pool, scan, streamKeysSQL, stream, from.SortText, limit, request.MaxPageBytes)
+	keys, err = stmt.WithGenericPlan(ctx, q.pool, scan, streamKeysSQL, stream, from.SortText, limit, request.PageBytes(ctx))
 	if following != nil {
 		next = request.KeysetCursor{SortText: *following}.Encode(streamKeysCursorPrefix)
 	}

@@ -49,9 +49,9 @@
 // Then it asks once a second for safety, and also whether the stream still exists and which
 // messages it keeps.
 //
-// Each ring has a bound, and so have all rings together. Pages get smaller as subscriptions
-// hold more of them, and four subscriptions read the table at a time. A subscription has a
-// goroutine only while it reads a page. Package streamlog reads the pages.
+// Each ring has a bound, and so have all rings together. What subscriptions have read and not yet
+// sent counts against a read budget (memory.go), and four of them read the table at a time. A
+// subscription has a goroutine only while it reads a page. Package streamlog reads the pages.
 //
 // # Replication points
 //

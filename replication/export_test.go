@@ -31,7 +31,7 @@ func ReadPages(
 }
 
 // Held returns the memory of a hub's rings and pages, in bytes.
-func (h *Hub) Held() (rings, pages int64) { return h.ringsBytes.Load(), h.pagesBytes.Load() }
+func (h *Hub) Held() (rings, pages int64) { return h.ringsBytes.Load(), int64(h.readBudget.Used()) }
 
 // Poll polls the state of a stream once, as Run does every second.
 func (h *Hub) Poll(ctx context.Context, channel eventstore.ChannelID) error {

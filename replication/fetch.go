@@ -9,20 +9,20 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 	"leat/eventstore/streamlog"
 	"leat/eventstore/supervise"
 )
 
-const (
-	maxPageBytes = 4 << 20
-	minPageBytes = 64 << 10 // minimum page size in bytes, even under memory pressure
-)
+const maxPageBytes = 4 << 20
 
 // pageResult is the result of reading a page.
 type pageResult struct {
 	page          streamlog.Page
 	cursor        streamlog.Cursor // where the next page starts
 	hubGeneration int              // the hub's generation before the read, to detect a possible failover during it
+	fromRing      bool             // the page is a message of the ring, which had to wait for memory
+	memory        *readbudget.Hold
 	err           error
 }
 
@@ -40,11 +40,15 @@ func (s *Subscription) advancePage() error {
 	if len(s.page) > 0 {
 		return nil
 	}
+	s.page = nil // an empty slice would keep the finished page in memory
 	s.mu.Lock()
-	s.releasePageBytes(s.currentPageBytes)
-	s.currentPageBytes = 0
+	s.sending.Release()
+	s.sending = nil
 	result := s.prefetchedPage
 	s.prefetchedPage = nil
+	if result != nil {
+		s.sending = result.memory
+	}
 	next := s.next
 	s.mu.Unlock()
 	if result == nil {
@@ -55,7 +59,9 @@ func (s *Subscription) advancePage() error {
 		return result.err
 	}
 	s.page = result.page.Messages
-	s.currentPageBytes = result.page.Bytes
+	if result.fromRing {
+		return nil
+	}
 	s.pageCursor = result.cursor
 	if s.page[0].Offset != next { // the subscription has moved since the read began
 		s.page = nil
@@ -63,25 +69,10 @@ func (s *Subscription) advancePage() error {
 		return nil
 	}
 	s.ring.updateAndWake(func() { s.ring.recordDelivered(deliveredRowOfPage(result.page), result.hubGeneration) })
-	if base := s.ring.bounds().base; s.pageCursor.Next < base && s.hub.pageLimit() == maxPageBytes {
+	if base := s.ring.bounds().base; s.pageCursor.Next < base && s.hub.readBudget.HasRoomToReadAhead() {
 		s.ensurePageRead(base)
 	}
 	return nil
-}
-
-// releasePageBytes subtracts the bytes of a page that the subscription no longer holds. The caller holds mu.
-func (s *Subscription) releasePageBytes(bytes int) {
-	if !s.closeCalled {
-		s.heldPageBytes -= bytes
-		s.hub.pagesBytes.Add(-int64(bytes))
-	}
-}
-
-// pageLimit returns how large a page may be now. The limit falls as subscriptions hold more
-// pages.
-func (h *Hub) pageLimit() int {
-	left := (h.config.PagesBytes - int(h.pagesBytes.Load())) / 4
-	return max(minPageBytes, min(left, maxPageBytes))
 }
 
 // readPageWithRetry reads a page. It retries until the database responds and has the rows.
@@ -89,26 +80,48 @@ func (s *Subscription) readPageWithRetry(ctx context.Context, c streamlog.Cursor
 	defer s.hub.pageReads.end()
 	var pause time.Duration
 	for ctx.Err() == nil {
-		generation, _ := s.hub.tailState()
-		p, err := s.readPage(ctx, &c, below)
-		if ctx.Err() != nil {
+		memory, err := s.hub.readBudget.Read(ctx, s.client, readbudget.MinChunk)
+		if err != nil {
 			return
 		}
-		switch {
-		case err == nil && len(p.Messages) > 0:
-			s.receivePage(&pageResult{page: p, cursor: c, hubGeneration: generation})
+		result := s.readInTurn(ctx, c, below, memory)
+		if result.err == nil && len(result.page.Messages) > 0 {
+			s.receivePage(result)
 			return
-		case err == nil:
+		}
+		memory.Release()
+		switch {
+		case ctx.Err() != nil:
+			return
+		case result.err == nil:
 			pause = visibilityBackoff.Next(pause)
-		case isRetryableReadError(err):
+		case isRetryableReadError(result.err):
 			pause = retryBackoff.Next(pause)
-			s.hub.config.Logger.Debug("read for a subscriber", "stream", s.stream.name, "error", err)
+			s.hub.config.Logger.Debug("read for a subscriber", "stream", s.stream.name, "error", result.err)
 		default:
-			s.receivePage(&pageResult{err: err})
+			s.receivePage(&pageResult{err: result.err})
 			return
 		}
 		supervise.Sleep(ctx, pause)
 	}
+}
+
+// readInTurn reads as much as the read budget allows, and charges it.
+func (s *Subscription) readInTurn(ctx context.Context, c streamlog.Cursor, below eventstore.Offset, memory *readbudget.Hold) *pageResult {
+	result := &pageResult{cursor: c, memory: memory}
+	memory.OnReclaimed(s.markReclaimed)
+	if shared, _, _ := s.ring.read(c.Next, 1); len(shared) > 0 { // Next reports an error of the ring
+		result.page.Messages = shared
+		result.fromRing = true
+		memory.Add(sharedBatchMemory(shared))
+		return result
+	}
+	result.hubGeneration, _ = s.hub.tailState()
+	bytes := min(memory.PageBytes(), maxPageBytes)
+	below = min(below, c.Next+eventstore.Offset(bytes/minMessageBytes))
+	result.page, result.err = s.readPage(ctx, &result.cursor, below, bytes)
+	memory.Add(pageMemory(result.page))
+	return result
 }
 
 // isRetryableReadError reports whether the same read may succeed later.
@@ -118,7 +131,7 @@ func isRetryableReadError(err error) bool {
 }
 
 // readPage reads once. It returns no messages if the log table lacks them, as it may after a failover.
-func (s *Subscription) readPage(ctx context.Context, c *streamlog.Cursor, below eventstore.Offset) (streamlog.Page, error) {
+func (s *Subscription) readPage(ctx context.Context, c *streamlog.Cursor, below eventstore.Offset, bytes int) (streamlog.Page, error) {
 	select {
 	case <-ctx.Done():
 		return streamlog.Page{}, ctx.Err()
@@ -128,7 +141,7 @@ func (s *Subscription) readPage(ctx context.Context, c *streamlog.Cursor, below 
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	from := c.Next
-	p, err := readPage(ctx, s.hub.config.Pool, c, below, s.hub.pageLimit())
+	p, err := readPage(ctx, s.hub.config.Pool, c, below, bytes)
 	if err != nil {
 		return p, err
 	}
@@ -159,10 +172,10 @@ func readPage(ctx context.Context, pool *pgxpool.Pool, c *streamlog.Cursor, belo
 // receivePage hands the result of a page read to Subscription.Next.
 func (s *Subscription) receivePage(result *pageResult) {
 	s.mu.Lock()
-	if !s.closeCalled {
+	if s.closeCalled {
+		result.memory.Release()
+	} else {
 		s.prefetchedPage = result
-		s.heldPageBytes += result.page.Bytes
-		s.hub.pagesBytes.Add(int64(result.page.Bytes))
 	}
 	s.mu.Unlock()
 	signal(s.pageArrived)

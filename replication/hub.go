@@ -15,6 +15,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/quiet"
+	"leat/eventstore/readbudget"
 )
 
 // HubConfig configures a hub. A limit of 0 means its default.
@@ -34,8 +35,8 @@ type HubConfig struct {
 	// RingsBytes limits the total size of all ring buffers. Above it, the least recently written shrinks first.
 	// Default: 64 MiB.
 	RingsBytes int
-	// PagesBytes limits the total size of the pages that subscriptions have read from the log table. Each subscription
-	// may always hold 64 KiB. Default: 64 MiB.
+	// PagesBytes is the size of the read budget, which limits the messages that subscriptions have read and not yet sent.
+	// Default: 48 MiB.
 	PagesBytes int
 	// Readers is the number of subscriptions that read the table at a time. Default: 4.
 	Readers int
@@ -48,7 +49,6 @@ func (c HubConfig) withDefaults() HubConfig {
 	c.RingMessages = cmp.Or(c.RingMessages, 8192)
 	c.RingBytes = cmp.Or(c.RingBytes, 8<<20)
 	c.RingsBytes = cmp.Or(c.RingsBytes, 64<<20)
-	c.PagesBytes = cmp.Or(c.PagesBytes, 64<<20)
 	c.Readers = cmp.Or(c.Readers, 4)
 	c.LostAfter = cmp.Or(c.LostAfter, 10*time.Second)
 	return c
@@ -74,7 +74,7 @@ type Hub struct {
 	cancelPageReads   context.CancelFunc
 
 	ringsBytes     atomic.Int64
-	pagesBytes     atomic.Int64
+	readBudget     *readbudget.Pool
 	deliveredCount atomic.Int64 // messages that subscriptions returned
 
 	mu                   sync.Mutex
@@ -105,6 +105,7 @@ func NewHub(config HubConfig) *Hub {
 		newContext:        func() (context.Context, context.CancelFunc) { return context.WithCancel(base) },
 		cancelPageReads:   halt,
 		config:            config,
+		readBudget:        readbudget.New(config.PagesBytes),
 		pageReadSemaphore: make(chan struct{}, config.Readers),
 		pollNow:           make(chan struct{}, 1),
 		wakeFillWorker:    make(chan struct{}, 1),
@@ -118,6 +119,9 @@ func NewHub(config HubConfig) *Hub {
 	}
 	return h
 }
+
+// ReadBudget returns the read budget of the subscriptions, so that other readers of streams can share it.
+func (h *Hub) ReadBudget() *readbudget.Pool { return h.readBudget }
 
 // Run keeps the rings up to date until ctx ends. Then it ends all subscriptions.
 func (h *Hub) Run(ctx context.Context) error {

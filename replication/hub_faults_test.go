@@ -63,7 +63,9 @@ func TestSubscriberThatNeverReads_Long(t *testing.T) {
 	never := make([]*reader, lazy)
 	for i := range never {
 		never[i] = read(t, s.subscribe(hub, eventstore.SubscribeRequest{Start: from(0)}))
-		never[i].until(500) // the subscriber stalls here, with part of a page still in memory
+		batch, err := next(ctx, never[i].sub) // the subscriber stalls here, with a page still in memory
+		require.NoError(t, err)
+		require.NoError(t, never[i].check(batch))
 	}
 	fast := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
 	for range 20 {
@@ -73,7 +75,7 @@ func TestSubscriberThatNeverReads_Long(t *testing.T) {
 		fast.until(s.next)
 		ringBytes, pageBytes := hub.Held()
 		require.LessOrEqual(t, ringBytes, int64(rings))
-		require.LessOrEqual(t, pageBytes, int64(2*pages+lazy*(1<<20)))
+		require.LessOrEqual(t, pageBytes, int64(pages))
 	}
 	for _, r := range never[:3] {
 		r.until(s.next)

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -126,7 +127,7 @@ func TestCommitAheadOfPages(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		waited = both
 		_, held := hub.Held()
-		both = held > 2*1000*400
+		both = held > 2*(1000*400-readbudget.Allowance)
 	}
 	committed := make(chan error, 1)
 	time.AfterFunc(50*time.Millisecond, func() { committed <- sub.Commit(ctx, none, *s.at(1500)) }) // commit while Next is waiting

@@ -87,6 +87,7 @@ func (s *Subscription) tryNextBatch() (batch eventstore.StreamBatch, w waitCondi
 	if s.isClosed() {
 		return batch, w, ErrClosed
 	}
+	s.dropReclaimedPages()
 	if reassigned, err := s.assignmentChanged(); err != nil || reassigned {
 		s.err = err
 		batch = s.newBatch(nil, nil)
@@ -190,8 +191,9 @@ func (s *Subscription) nextMessages(room int) ([]*eventstore.StreamMessage, wait
 		err      error
 	)
 	s.discardPrefetchedBelow(next)
-	if len(s.page) > 0 {
-		n := batchLength(s.page, room)
+	fromRing := len(s.page) == 0
+	if !fromRing {
+		n := batchLength(s.page, room, maxBatchBytes)
 		messages = s.page[:n:n]
 		at = s.ring.bounds()
 		err = s.ring.endError()
@@ -211,6 +213,12 @@ func (s *Subscription) nextMessages(room int) ([]*eventstore.StreamMessage, wait
 		s.ensurePageRead(at.base)
 		return nil, waitCondition{}, nil
 	}
+	if fromRing && len(messages) > 0 {
+		if messages = s.fitIntoBudget(messages); len(messages) == 0 {
+			s.ensurePageRead(next + 1)
+			return nil, waitCondition{}, nil
+		}
+	}
 	return messages, waitCondition{wake: at.wake}, nil
 }
 
@@ -229,10 +237,10 @@ func (s *Subscription) discardPrefetchedBelow(next eventstore.Offset) {
 }
 
 // batchLength returns how many of the messages fit into a batch.
-func batchLength(messages []*eventstore.StreamMessage, room int) int {
+func batchLength(messages []*eventstore.StreamMessage, room, maxBytes int) int {
 	bytes := 0
 	for i, m := range messages {
-		if bytes += len(m.Payload) + len(m.Headers); i == room || (i > 0 && bytes > maxBatchBytes) {
+		if bytes += len(m.Payload) + len(m.Headers); i == room || (i > 0 && bytes > maxBytes) {
 			return i
 		}
 	}

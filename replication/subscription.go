@@ -7,6 +7,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/matching"
+	"leat/eventstore/readbudget"
 	"leat/eventstore/spec"
 	"leat/eventstore/streamlog"
 )
@@ -32,6 +33,7 @@ type Subscription struct {
 	request         eventstore.SubscribeRequest
 	membership      *membership // nil without a replication point
 	pattern         eventstore.Pattern
+	client          *readbudget.Client // nil if the subscriber is within the broker
 	subscribedReply eventstore.Subscribed
 	startPageRead   func(c streamlog.Cursor, below eventstore.Offset) // starts the read of a page
 	cancelPageRead  context.CancelFunc                                // cancels the running page read
@@ -42,7 +44,6 @@ type Subscription struct {
 	// Only Next uses these fields.
 	pageCursor          streamlog.Cursor // the next read of the table begins here
 	page                []*eventstore.StreamMessage
-	currentPageBytes    int // size of the current page in bytes, as charged to the hub
 	pageReadRunning     bool
 	membershipChanged   bool   // the membership has changed
 	reportedPauseReason string // the pause reason last reported to the subscriber
@@ -53,7 +54,8 @@ type Subscription struct {
 	next           eventstore.Offset          // the subscription has delivered or skipped all messages before it
 	partitions     map[int]*assignedPartition // by partition
 	prefetchedPage *pageResult                // result of the page read in progress
-	heldPageBytes  int                        // bytes of all pages that this subscription has charged to the hub
+	sending        *readbudget.Hold           // memory of the current page, or else of the last batch from the ring
+	reclaimed      bool                       // the read budget has taken memory back, so Next has to drop the pages
 	closeCalled    bool                       // Close was called
 }
 
@@ -69,7 +71,7 @@ func (h *Hub) Subscribe(ctx context.Context, request eventstore.SubscribeRequest
 
 func (h *Hub) subscribe(ctx context.Context, request eventstore.SubscribeRequest) (*Subscription, error) {
 	s := &Subscription{
-		hub: h, request: request, partitions: map[int]*assignedPartition{0: {}},
+		hub: h, request: request, client: readbudget.ClientOf(ctx), partitions: map[int]*assignedPartition{0: {}},
 		closed: make(chan struct{}), windowFreed: make(chan struct{}, 1), pageArrived: make(chan struct{}, 1),
 	}
 	if err := s.validateRequest(); err != nil {
@@ -191,9 +193,7 @@ func (s *Subscription) Close() {
 	close(s.closed)
 	s.cancelPageRead()
 	s.hub.releaseRing(s.ring)
-	s.hub.pagesBytes.Add(-int64(s.heldPageBytes))
-	s.heldPageBytes = 0
-	s.prefetchedPage = nil
+	s.releasePages()
 }
 
 // messageFilter reports whether a message is for a point. leat_core.selects does the same for readers in SQL.

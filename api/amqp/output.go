@@ -1,18 +1,22 @@
 package amqp
 
 import (
+	"context"
 	"net"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"leat/api/amqp/internal/codec"
+	"leat/api/internal/chunked"
+	"leat/eventstore/readbudget"
 )
 
 // frameWriter writes frames to a client. Frames queued during a write are coalesced into the next, so a busy connection
 // needs few system calls and an idle one needs no goroutine.
 type frameWriter struct {
 	conn        net.Conn
+	client      readbudget.Client
 	lastWriteAt atomic.Int64 // time of the last write
 
 	mu             sync.Mutex
@@ -31,6 +35,9 @@ const (
 func newFrameWriter(conn net.Conn) *frameWriter {
 	o := &frameWriter{conn: conn}
 	o.spaceAvailable.L = &o.mu
+	socket := chunked.WithConn(context.Background(), conn)
+	o.client.Unsent = func() int { return chunked.Unsent(socket) }
+	o.client.Interrupt = func() { _ = conn.SetDeadline(time.Now()) } // fails only if the connection is closed
 	return o
 }
 
@@ -69,7 +76,9 @@ func (o *frameWriter) writeQueued() (more bool) {
 	o.queuedFrames = o.spareBuffer[:0]
 	o.spareBuffer = nil
 	o.mu.Unlock()
+	o.client.BeginWrite()
 	_, err := o.conn.Write(b)
+	o.client.EndWrite()
 	o.lastWriteAt.Store(time.Now().UnixNano())
 	o.mu.Lock()
 	o.closed = o.closed || err != nil

@@ -10,6 +10,7 @@ import (
 	"leat/api/amqp/internal/codec"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 )
 
 // subscribeToStream starts a stream consumer. Its acks only serve flow control.
@@ -139,7 +140,7 @@ func (h *streamHandle) openFirstSubscription() error {
 
 func (h *streamHandle) subscribe() error {
 	return h.connection.retryWhileUnavailable(func(ctx context.Context) error {
-		s, err := h.connection.server.Streams.Subscribe(ctx, h.request)
+		s, err := h.connection.server.Streams.Subscribe(readbudget.WithClient(ctx, &h.connection.out.client), h.request)
 		if err != nil {
 			return err
 		}

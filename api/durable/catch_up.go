@@ -8,6 +8,7 @@ import (
 
 	"leat/api/internal/chunked"
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 	"leat/queries"
 )
 
@@ -16,15 +17,13 @@ const (
 	maxResponseBytes = 8 << 20
 	// partBytes is the size from which a part of that response gets no further message.
 	partBytes = 256 << 10
-	// maxKeptBytes limits the parts that all responses together keep in memory, besides the first part of each.
-	maxKeptBytes = 32 << 20
 )
 
 // catchUp is the response to a read that does not wait. It has as much of the stream as the limits allow, because the
 // protocol's JavaScript client asks only once if it is not to follow the stream.
 //
-// The headers say where the body ends, so all of it is read before any is sent. The parts for which the server has no
-// memory left are read again when their turn comes. So many readers neither wait for each other, nor get less.
+// The headers say where the body ends, so all of it is read before any is sent. The parts for which the read budget has
+// no room are read again when their turn comes. So a response is as long under pressure as without it.
 type catchUp struct {
 	server *Server
 	stream string
@@ -36,7 +35,7 @@ type catchUp struct {
 	erased      int               // number of erased messages
 	size        int               // of all parts, in bytes
 	parts       []part
-	keptBytes   int64 // taken from the server's allowance
+	kept        *readbudget.Hold // memory of the parts that have a body
 }
 
 // part is a range of the messages of a response.
@@ -46,26 +45,46 @@ type part struct {
 	body        []byte // nil if it was not kept
 }
 
-// read reads the stream from start, until the response is full. The caller must call release, also after an error.
+// read reads the stream from start, until the response is full.
 func (c *catchUp) read(ctx context.Context, start eventstore.Start) error {
-	page, err := c.server.config.Queries.StreamMessages(ctx, c.stream, queries.StreamFilter{Start: start, Limit: queries.MaxLimit})
+	var last eventstore.Offset
+	err := c.inTurn(ctx, func(ctx context.Context, memory *readbudget.Hold) error {
+		page, err := c.server.config.Queries.StreamMessages(ctx, c.stream, queries.StreamFilter{Start: start, Limit: queries.MaxLimit})
+		c.epoch = page.Epoch
+		c.first = page.Next - eventstore.Offset(len(page.Messages))
+		c.next = c.first
+		c.end = page.End
+		last = min(c.end, c.first+maxMessages)
+		c.addParts(page.Messages, memory)
+		return err
+	})
+	for err == nil && c.next < last && c.size < maxResponseBytes {
+		err = c.inTurn(ctx, func(ctx context.Context, memory *readbudget.Hold) error {
+			messages, err := c.readPage(ctx, c.next, last)
+			c.addParts(messages, memory)
+			return err
+		})
+	}
+	return err
+}
+
+// inTurn calls use when the read budget has room for a page, and releases that afterwards.
+func (c *catchUp) inTurn(ctx context.Context, use func(context.Context, *readbudget.Hold) error) error {
+	memory, err := c.server.config.Reads.Read(ctx, readbudget.ClientOf(ctx), partBytes)
 	if err != nil {
 		return err
 	}
-	c.epoch = page.Epoch
-	c.first = page.Next - eventstore.Offset(len(page.Messages))
-	c.next = c.first
-	c.end = page.End
-	last := min(c.end, c.first+maxMessages)
-	for messages := page.Messages; c.next < last && c.size < maxResponseBytes; {
-		if len(messages) == 0 {
-			if messages, err = c.readPage(ctx, c.next, last); err != nil {
-				return err
-			}
-		}
+	defer memory.Release()
+	return use(readbudget.WithHold(ctx, memory), memory)
+}
+
+// addParts adds the messages of a page until the response is full.
+func (c *catchUp) addParts(messages []*eventstore.StreamMessage, memory *readbudget.Hold) {
+	before := c.size
+	for len(messages) > 0 && c.size < maxResponseBytes {
 		messages = c.addPart(messages)
 	}
-	return nil
+	memory.Add(c.size - before) // after an oversized page, fewer reads run at a time
 }
 
 // readPage returns at least one of the messages from first, up to but not including next.
@@ -93,24 +112,12 @@ func (c *catchUp) addPart(messages []*eventstore.StreamMessage) []*eventstore.St
 	p.next = c.next
 	p.size = len(p.body)
 	c.size += p.size
-	if len(c.parts) > 0 && !c.keep(p.body) {
+	if !c.kept.TryAdd(cap(p.body)) {
 		p.body = nil
 	}
 	c.parts = append(c.parts, p)
 	return messages
 }
-
-// keep reports whether the server's allowance has room for a body, and takes it if so.
-func (c *catchUp) keep(body []byte) bool {
-	if !c.server.keptParts.TryAcquire(int64(cap(body))) {
-		return false
-	}
-	c.keptBytes += int64(cap(body))
-	return true
-}
-
-// release returns the memory of the response to the server's allowance.
-func (c *catchUp) release() { c.server.keptParts.Release(c.keptBytes) }
 
 // brackets returns the bytes before and after the parts.
 func (c *catchUp) brackets() (before, after []byte) {
@@ -127,23 +134,34 @@ func (c *catchUp) contentLength() int {
 }
 
 // writeBody sends the body. After an error it is shorter than its Content-Length, so the client gets an error too.
-func (c *catchUp) writeBody(ctx context.Context, w http.ResponseWriter) (err error) {
+func (c *catchUp) writeBody(ctx context.Context, w http.ResponseWriter) error {
 	before, after := c.brackets()
 	if err := chunked.Write(ctx, w, before, c.server.config.Stuck); err != nil {
 		return err
 	}
-	for i, p := range c.parts {
-		c.parts[i].body = nil
-		if p.body == nil {
-			if p.body, err = c.readAgain(ctx, p); err != nil {
-				return err
-			}
-		}
-		if err := chunked.Write(ctx, w, p.body, c.server.config.Stuck); err != nil {
+	for i := range c.parts {
+		if err := c.writePart(ctx, w, &c.parts[i]); err != nil {
 			return err
 		}
 	}
 	return c.server.writeAndFlush(ctx, w, after)
+}
+
+// writePart sends a part, and lets go of its memory.
+func (c *catchUp) writePart(ctx context.Context, w http.ResponseWriter, p *part) error {
+	if body := p.body; body != nil {
+		p.body = nil
+		defer c.kept.Add(-cap(body))
+		return chunked.Write(ctx, w, body, c.server.config.Stuck)
+	}
+	return c.inTurn(ctx, func(ctx context.Context, memory *readbudget.Hold) error {
+		body, err := c.readAgain(ctx, *p)
+		if err != nil {
+			return err
+		}
+		memory.Add(cap(body))
+		return chunked.Write(ctx, w, body, c.server.config.Stuck)
+	})
 }
 
 var errPartChanged = errors.New("a message was erased during the response")

@@ -92,7 +92,7 @@ func TestLargeAppends_Long(t *testing.T) {
 	requireSound(t, pool)
 }
 
-// Stalled readers use up the memory for responses. The next readers get as much all the same, or an error if a part that
+// Stalled readers use up the memory for kept responses. The next readers get as much all the same, or an error if a part that
 // they read again has changed.
 func TestCatchUpWithoutMemory_Long(t *testing.T) {
 	t.Parallel()

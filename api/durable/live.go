@@ -95,24 +95,24 @@ func (s *Server) serveSSE(w http.ResponseWriter, r *Request, state *queries.Dura
 		case err != nil && !closed:
 			return nil
 		case len(batch.Messages) > 0:
-			out = appendDataEvent(out[:0], batch.Messages, state.ContentType)
+			out = appendDataEvent(out, batch.Messages, state.ContentType)
 			fallthrough
 		case closed, first && batch.Next.Offset >= batch.End:
 			out = appendControlEvent(out, &controlEvent{
 				Next: s.formatOffset(state.Place(batch.Next.Offset)), Cursor: nextCacheCursor(cursor), UpToDate: batch.Next.Offset >= batch.End, Closed: closed,
 			})
 		case !first:
-			out = append(out[:0], ": heartbeat\n\n"...)
+			out = append(out, ": heartbeat\n\n"...)
 		}
 		// A slow client gets its last event whole, even if the response's time ends meanwhile.
 		if s.writeAndFlush(r.Context(), w, out) != nil || closed || ctx.Err() != nil {
 			return nil
 		}
 		next := batch.Next
+		out = nil // the read budget takes the batch as sent
 		if batch, err = subscription.Next(ctx, heartbeatInterval); err != nil {
 			batch = eventstore.StreamBatch{Next: next, End: next.Offset}
 		}
-		out = out[:0]
 	}
 }
 

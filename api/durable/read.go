@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 	"leat/queries"
 )
 
@@ -70,8 +71,8 @@ func (s *Server) servePage(w http.ResponseWriter, r *Request, state *queries.Dur
 		s.writeBody(w, r, bodyOf(nil, state.ContentType))
 		return nil
 	}
-	page := catchUp{server: s, stream: r.Name, isJSON: isJSON(state.ContentType)}
-	defer page.release()
+	page := catchUp{server: s, stream: r.Name, isJSON: isJSON(state.ContentType), kept: s.config.Reads.Hold(readbudget.ClientOf(r.Context()))}
+	defer page.kept.Release()
 	if err := page.read(r.Context(), start); err != nil {
 		return err
 	}

@@ -9,11 +9,10 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
 	"leat/api"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 	"leat/queries"
 )
 
@@ -52,7 +51,7 @@ const Root = "/ds/"
 // maxPayloadBytes is the greatest size of a message in bytes.
 const maxPayloadBytes = 16<<20 - 64<<10
 
-// Config holds the dependencies of a Server. All fields are required, except LogID and Stuck.
+// Config holds the dependencies of a Server. All fields are required, except LogID, Stuck and Reads.
 type Config struct {
 	Commands *commands.Broker
 	Queries  *queries.Queries
@@ -60,18 +59,21 @@ type Config struct {
 	Closed   func(eventstore.ChannelID) // tells the subscribers of this broker that a stream was closed
 	LogID    eventstore.LogID           // which the offsets name; default: none
 	Stuck    time.Duration              // write timeout for a client that stops reading; default 60 s
+	Reads    *readbudget.Pool           // memory for the responses to reads; default: a private pool
 }
 
 // Server serves the Durable Streams protocol.
 type Server struct {
-	config    Config
-	keptParts *semaphore.Weighted // the bytes that catch-up responses keep in memory
+	config Config
 }
 
 // New makes a Server.
 func New(config Config) *Server {
 	config.Stuck = cmp.Or(config.Stuck, time.Minute)
-	return &Server{config, semaphore.NewWeighted(maxKeptBytes)}
+	if config.Reads == nil {
+		config.Reads = readbudget.New(0)
+	}
+	return &Server{config}
 }
 
 // Request is a request for a stream. Its body has been read.

@@ -9,6 +9,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 	"leat/queries"
 )
 
@@ -33,10 +34,6 @@ func (sse) event(b []byte, e api.Event) []byte {
 
 func (sse) heartbeat(b []byte) []byte { return append(b, ": heartbeat\n\n"...) }
 
-// readAheadChunks is how many chunks are read ahead of the one being written, so that a slow client holds no database
-// resources.
-const readAheadChunks = 2
-
 // streamAllEvents streams all events that match the filter. It opens the log before it writes any headers, so that a failure
 // to open it still gets an HTTP error status.
 func (s *server) streamAllEvents(c *call, f eventFraming, filter queries.EventsFilter) error {
@@ -52,6 +49,7 @@ func (s *server) streamAllEvents(c *call, f eventFraming, filter queries.EventsF
 	if err != nil {
 		return err
 	}
+	c.page.Release() // each chunk has its own
 	c.setOmittedHeader(omitted)
 	c.w.Header().Set("Content-Type", f.contentType())
 	c.w.Header().Set("X-Accel-Buffering", "no") // a proxy with a buffer would delay events
@@ -62,7 +60,10 @@ func (s *server) streamAllEvents(c *call, f eventFraming, filter queries.EventsF
 	w := chunkWriter{call: c, writeTimeout: s.Stuck}
 	err = w.writeAndFlush(ctx, nil)
 	if err == nil {
-		r := &eventStreamer{LogReader: log, framing: f, logHead: s.Head, follow: filter.Follow, omitPayloads: filter.WithoutPayload, heartbeatInterval: s.Heartbeat}
+		r := &eventStreamer{
+			LogReader: log, framing: f, logHead: s.Head, follow: filter.Follow, omitPayloads: filter.WithoutPayload, heartbeatInterval: s.Heartbeat,
+			readBudget: c.readBudget, client: c.client(),
+		}
 		err = r.streamTo(ctx, &w)
 	}
 	info := requestInfoOf(c.r)
@@ -90,24 +91,24 @@ type eventStreamer struct {
 	follow            bool
 	omitPayloads      bool // omit payloads
 	heartbeatInterval time.Duration
-	freeBuffers       chan []byte
+	readBudget        *readbudget.Pool
+	client            *readbudget.Client
+	lastChunkBytes    int // the next chunk is probably as large
 }
 
 // eventChunk is a chunk of encoded events.
 type eventChunk struct {
 	text       []byte
 	eventCount int64
+	memory     *readbudget.Hold
+	written    chan struct{} // closed when the chunk has been sent
 }
 
-// streamTo reads events in another goroutine while it writes.
+// streamTo reads the next chunk in another goroutine while it writes one. A slow client holds no database resources.
 func (r *eventStreamer) streamTo(ctx context.Context, w *chunkWriter) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	pieces := make(chan eventChunk)
-	r.freeBuffers = make(chan []byte, readAheadChunks)
-	for range readAheadChunks {
-		r.freeBuffers <- nil
-	}
 	failed := make(chan error, 1)
 	go func() {
 		defer close(pieces)
@@ -115,8 +116,8 @@ func (r *eventStreamer) streamTo(ctx context.Context, w *chunkWriter) error {
 	}()
 	if err := r.writeChunks(ctx, w, pieces); err != nil {
 		cancel()
-		for range pieces {
-			continue // drain the channel until the reader exits
+		for p := range pieces { // drain the channel until the reader exits
+			p.memory.Release()
 		}
 		return err
 	}
@@ -136,11 +137,13 @@ func (r *eventStreamer) writeChunks(ctx context.Context, w *chunkWriter, from <-
 			if !more {
 				return nil
 			}
-			if err := w.writeAndFlush(ctx, p.text); err != nil {
+			err := w.writeAndFlush(ctx, p.text)
+			p.memory.Release()
+			close(p.written)
+			if err != nil {
 				return err
 			}
 			w.messagesSent += p.eventCount
-			r.freeBuffers <- p.text
 		}
 	}
 }
@@ -164,14 +167,37 @@ func (r *eventStreamer) readChunks(ctx context.Context, to chan<- eventChunk) er
 
 // sendNext sends the next events, if it finds any.
 func (r *eventStreamer) sendNext(ctx context.Context, to chan<- eventChunk) error {
-	var p eventChunk
+	memory, err := r.readBudget.Read(ctx, r.client, readbudget.MinChunk)
+	if err != nil {
+		return err
+	}
+	p, err := r.readChunk(ctx, memory)
+	if err != nil || len(p.text) == 0 {
+		memory.Release()
+		return err
+	}
+	written := p.written
 	select {
-	case p.text = <-r.freeBuffers:
+	case to <- p:
+	case <-ctx.Done():
+		memory.Release()
+		return ctx.Err()
+	}
+	if r.readBudget.HasRoomToReadAhead() {
+		return nil
+	}
+	select {
+	case <-written:
+		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	p.text = p.text[:0]
-	err := r.Next(ctx, func(e *queries.Event) {
+}
+
+// readChunk reads and encodes as many events as the memory allows.
+func (r *eventStreamer) readChunk(ctx context.Context, memory *readbudget.Hold) (eventChunk, error) {
+	p := eventChunk{text: make([]byte, 0, min(r.lastChunkBytes+r.lastChunkBytes/8, memory.PageBytes())), memory: memory, written: make(chan struct{})}
+	err := r.Next(readbudget.WithHold(ctx, memory), func(e *queries.Event) {
 		event := EventOf(e)
 		if r.omitPayloads {
 			event.Payload, event.PayloadBase64 = nil, nil
@@ -179,19 +205,9 @@ func (r *eventStreamer) sendNext(ctx context.Context, to chan<- eventChunk) erro
 		p.text = r.framing.event(p.text, event)
 		p.eventCount++
 	})
-	if err != nil {
-		return err
-	}
-	if len(p.text) == 0 {
-		r.freeBuffers <- p.text
-		return nil
-	}
-	select {
-	case to <- p:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	r.lastChunkBytes = len(p.text)
+	memory.Add(cap(p.text) + r.ReadAheadBytes())
+	return p, err
 }
 
 // waitForEvents waits for new events in the log.

@@ -18,6 +18,7 @@ import (
 	"leat/api/internal/strict"
 	"leat/api/internal/wire"
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 )
 
 // call holds the request and response writer that a handler works with.
@@ -40,6 +41,9 @@ type call struct {
 	mayHaveCommitted  bool              // a command may have committed, so an outage from now on leaves the outcome uncertain
 	ackResult         *api.SettleResult // a poll's committed acks, which an error response reports too
 	skippedFilesError func() error      // the damaged files of the archive that were skipped; nil unless the request allows that
+
+	readBudget *readbudget.Pool // set by withinBudget; nil for other routes
+	page       *readbudget.Hold // memory of the page that is being read or sent
 
 	watchRight func(need access.Right, channel string) // set by untilRevoked; nil for other routes
 }
@@ -148,6 +152,7 @@ func (c *call) respond(status int, v any) error {
 }
 
 func (c *call) write(status int, contentType string, data []byte) {
+	c.page.Add(cap(data))
 	if p := c.skippedFilesProblem(); p != nil {
 		c.w.Header().Set(headerDamagedFiles, strconv.QuoteToASCII(p.Detail))
 	}

@@ -12,6 +12,7 @@ import (
 
 	"leat/api"
 	"leat/api/spreadsheet"
+	"leat/eventstore/readbudget"
 	"leat/queries"
 )
 
@@ -43,7 +44,17 @@ func (s *server) streamCSV(c *call, nextPage func(context.Context, *spreadsheet.
 	defer release()
 	var text bytes.Buffer
 	table := c.newCSVWriter(&text)
-	more, err := nextPage(ctx, table)
+	readPage := func() (more bool, err error) {
+		text = *bytes.NewBuffer(bytes.Clone(text.Bytes())) // let go of the last page's memory
+		reading, err := c.beginPage(ctx, readbudget.MinChunk)
+		if err != nil {
+			return false, err
+		}
+		more, err = nextPage(reading, table)
+		c.page.Add(text.Cap())
+		return more, err
+	}
+	more, err := readPage()
 	if err != nil {
 		return contextCauseOr(ctx, err)
 	}
@@ -51,7 +62,7 @@ func (s *server) streamCSV(c *call, nextPage func(context.Context, *spreadsheet.
 	c.w.WriteHeader(http.StatusOK)
 	for more && err == nil && c.r.Method != http.MethodHead {
 		if err = w.writeAndFlush(ctx, text.Next(text.Len())); err == nil {
-			more, err = nextPage(ctx, table)
+			more, err = readPage()
 		}
 	}
 	if p := c.skippedFilesProblem(); p != nil {
@@ -80,6 +91,7 @@ func (s *server) exportEvents(c *call, filter queries.EventsFilter) error {
 		}
 		failed := table.Write([]api.Event{})
 		err = log.Next(ctx, func(e *queries.Event) { failed = cmp.Or(failed, table.Write([]api.Event{EventOf(e)})) })
+		c.page.Add(log.ReadAheadBytes())
 		return !log.Done(), cmp.Or(err, failed)
 	})
 }

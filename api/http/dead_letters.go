@@ -353,6 +353,7 @@ func runWithProgress[R, T any](c *call, wire func(R) T, run func(progress func(R
 		if err != nil {
 			return err
 		}
+		c.page.Add(2 * len(data)) // a search still has the messages of the line
 		if _, err := c.w.Write(append(data, '\n')); err != nil {
 			return err
 		}

@@ -8,6 +8,7 @@ import (
 	"leat/api/durable"
 	"leat/api/internal/budget"
 	"leat/api/internal/entry"
+	"leat/eventstore/readbudget"
 )
 
 // durableRoutes returns the routes of the Durable Streams protocol, which has its own specification. They are not in
@@ -60,7 +61,7 @@ func (s *server) serveDurable(c *call) error {
 		release()
 		_ = control.SetWriteDeadline(time.Time{}) // clear the deadline for the connection's next request
 	}()
-	request.Request = c.r.WithContext(ctx)
+	request.Request = c.r.WithContext(readbudget.WithClient(ctx, c.client()))
 	if err := s.durable.Serve(c.w, request); err != nil {
 		return contextCauseOr(ctx, err)
 	}

@@ -12,6 +12,7 @@ import (
 	"leat/api/access"
 	"leat/api/spreadsheet"
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 	"leat/queries"
 )
 
@@ -56,7 +57,7 @@ func (s *server) findMessages(c *call) error {
 	}
 	ctx, release := s.streamingContext(c, func() {})
 	defer release()
-	search := func(progress func(queries.Found)) (queries.Found, error) {
+	search := func(ctx context.Context, progress func(queries.Found)) (queries.Found, error) {
 		found, err := s.Queries.Find(ctx, findFilterOf(&wire, channels), progress)
 		if wire.Channels == "" || strings.ContainsAny(wire.Channels, "*#") {
 			found.Omitted = append(found.Omitted, s.omittedByRights(c, access.Read)...)
@@ -68,10 +69,12 @@ func (s *server) findMessages(c *call) error {
 	}
 	result := func(f queries.Found) api.Found { return s.searchResultOf(c, f, wire.Full) }
 	if !c.wantsCSV() {
-		return runWithProgress(c, result, search)
+		return runWithProgress(c, result, func(progress func(queries.Found)) (queries.Found, error) {
+			return search(ctx, readingOnAfter(ctx, c, progress))
+		})
 	}
-	return s.streamCSV(c, func(_ context.Context, table *spreadsheet.Writer) (bool, error) {
-		found, err := search(nil)
+	return s.streamCSV(c, func(ctx context.Context, table *spreadsheet.Writer) (bool, error) {
+		found, err := search(ctx, nil)
 		if err != nil {
 			return false, err
 		}
@@ -84,6 +87,17 @@ func (s *server) findMessages(c *call) error {
 		page := result(found)
 		return wire.Advance(page), table.Write(page.Messages)
 	})
+}
+
+// readingOnAfter makes a search wait for its next turn after each line of its progress.
+func readingOnAfter(ctx context.Context, c *call, progress func(queries.Found)) func(queries.Found) {
+	if progress == nil {
+		return nil
+	}
+	return func(found queries.Found) {
+		progress(found)
+		_, _ = c.beginPage(ctx, readbudget.MinPage) // fails only if ctx has ended, which ends the search too
+	}
 }
 
 func findFilterOf(r *api.FindRequest, channels []eventstore.ChannelID) queries.FindFilter {

@@ -14,6 +14,7 @@ import (
 	"leat/api"
 	"leat/api/internal/heartbeat"
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 )
 
 // requestInfo holds the access log fields of a request, and what the middleware shares with its handler. The request's context
@@ -56,7 +57,7 @@ func (s *server) middleware(next http.Handler) http.Handler {
 			w.Header().Set(api.LogHeader, string(s.LogID))
 		}
 		r = r.WithContext(context.WithValue(r.Context(), requestInfoKey{}, info))
-		recorder := &responseRecorder{ResponseWriter: w}
+		recorder := newResponseRecorder(w, r)
 		info.recorder = recorder
 		defer s.recoverAndLogRequest(recorder, r, started)
 		if err := s.checkHostAndCSRF(r); err != nil {
@@ -151,6 +152,7 @@ type responseRecorder struct {
 	status   int
 	bytes    int64
 	hijacked bool
+	client   readbudget.Client
 }
 
 func (w *responseRecorder) WriteHeader(status int) {
@@ -164,6 +166,8 @@ func (w *responseRecorder) Write(data []byte) (int, error) {
 	if w.status == 0 {
 		w.status = http.StatusOK
 	}
+	w.client.BeginWrite()
+	defer w.client.EndWrite()
 	n, err := w.ResponseWriter.Write(data)
 	w.bytes += int64(n)
 	return n, err
@@ -175,6 +179,8 @@ func (w *responseRecorder) Unwrap() http.ResponseWriter { return w.ResponseWrite
 // Flush sends the bytes that were written. gin requires this method.
 func (w *responseRecorder) Flush() {
 	if f, ok := w.ResponseWriter.(http.Flusher); ok {
+		w.client.BeginWrite()
+		defer w.client.EndWrite()
 		f.Flush()
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"leat/api/ws"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 	"leat/projections"
 	"leat/projections/async"
 	"leat/queries"
@@ -73,6 +74,9 @@ type Config struct {
 	Publishing  int64                      // memory for request bodies if Budget is nil; default 96 MiB
 	Budget      *budget.Pool               // memory budget for request bodies, shared with other transports; default: a private pool
 
+	// StreamReads is the memory for pages of streams, shared with the subscriptions. Default: a private pool.
+	StreamReads *readbudget.Pool
+
 	// Delivered returns, for the metrics, how many messages of a stream this broker has delivered. It is optional.
 	Delivered func(stream eventstore.ChannelID) int64
 }
@@ -89,6 +93,7 @@ type server struct {
 	refusalLog      *refusals.Log
 	openResponses   streamingResponses
 	responseCache   responseCache
+	logReads        *readbudget.Pool
 	started         time.Time
 	openAPIDocument func() []byte // returns the OpenAPI document
 	metrics         *metrics
@@ -140,6 +145,9 @@ func New(cfg Config) *Handler {
 	if cfg.Budget == nil {
 		cfg.Budget = budget.New(cfg.Publishing)
 	}
+	if cfg.StreamReads == nil {
+		cfg.StreamReads = readbudget.New(0)
+	}
 	if cfg.Heartbeat == 0 {
 		cfg.Heartbeat = 15 * time.Second
 	}
@@ -147,11 +155,12 @@ func New(cfg Config) *Handler {
 		cfg.Stuck = time.Minute
 	}
 	s := &server{Config: cfg, started: time.Now().UTC(), crossOrigin: http.NewCrossOriginProtection(), refusalLog: refusals.New(cfg.Logger)}
+	s.logReads = readbudget.New(0)
 	s.webSockets = ws.New(ws.Config{
 		Streams: cfg.Streams, Queues: cfg.Commands, LogID: cfg.LogID, Logger: cfg.Logger, Heartbeat: cfg.Heartbeat, Stuck: cfg.Stuck, Budget: cfg.Budget,
 	})
 	s.durable = durable.New(durable.Config{
-		Commands: cfg.Commands, Queries: cfg.Queries, Streams: cfg.Streams, Closed: cfg.Closed, LogID: cfg.LogID, Stuck: cfg.Stuck,
+		Commands: cfg.Commands, Queries: cfg.Queries, Streams: cfg.Streams, Closed: cfg.Closed, LogID: cfg.LogID, Stuck: cfg.Stuck, Reads: cfg.StreamReads,
 	})
 	s.metrics = s.newMetrics()
 	s.openAPIDocument = sync.OnceValue(func() []byte { return Document(cfg.Version) })

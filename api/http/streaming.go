@@ -13,6 +13,7 @@ import (
 	"leat/api"
 	"leat/api/internal/chunked"
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 )
 
 // streamSubscription streams a subscription as NDJSON or Server-Sent Events, until the client disconnects or the
@@ -33,7 +34,7 @@ func (s *server) streamSubscription(c *call, f messageFraming, request eventstor
 	if request.Point != "" {
 		request = withWindowOfOneBatch(request)
 	}
-	subscription, err := s.Streams.Subscribe(ctx, request)
+	subscription, err := s.Streams.Subscribe(readbudget.WithClient(ctx, c.client()), request)
 	if err != nil {
 		return contextCauseOr(ctx, err)
 	}
@@ -133,7 +134,7 @@ func (w *chunkWriter) writeNextBatch(ctx context.Context, f messageFraming, from
 		return err
 	}
 	w.buffer = out
-	if cap(out) > 2*chunkBytes || len(batch.Messages) == 0 {
+	if cap(out) > chunkBytes || len(batch.Messages) == 0 {
 		w.buffer = nil // an idle subscriber needs no memory for a buffer
 	}
 	return nil

@@ -133,6 +133,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		RabbitMQ:    b.amqp.Management(),
 		Metrics:     telemetry.metrics,
 		Budget:      input,
+		StreamReads: b.hub.ReadBudget(),
 		Hosts:       config.Hosts,
 		Origins:     config.Origins,
 		Logger:      logger,

@@ -20,10 +20,12 @@ import (
 
 	"leat/api"
 	"leat/api/internal/budget"
+	"leat/api/internal/chunked"
 	"leat/api/internal/strict"
 	"leat/eventstore"
 	"leat/eventstore/literal"
 	"leat/eventstore/priority"
+	"leat/eventstore/readbudget"
 )
 
 // handler implements one kind of connection.
@@ -60,6 +62,7 @@ type session struct {
 	goroutines    sync.WaitGroup
 	writeLock     chan struct{} // write lock: a semaphore of size one
 	writeTimer    *time.Timer   // write timeout of the current frame; guarded by the write lock
+	client        readbudget.Client
 	pinger        pinger
 	memoryAccount budget.Account // memory reserved for the frame being read
 
@@ -96,6 +99,12 @@ func (s *Server) serve(life context.Context, w http.ResponseWriter, r *http.Requ
 		cancel(nil)
 		return err
 	default:
+		socket := chunked.WithConn(ctx, session.netConn)
+		session.client.Unsent = func() int { return chunked.Unsent(socket) }
+		session.client.Interrupt = func() {
+			session.end(errTooSlow)
+			session.interrupt()
+		}
 		s.add(session)
 		stop := context.AfterFunc(life, func() { session.end(context.Cause(life)) })
 		go func() {
@@ -234,6 +243,8 @@ func (s *session) write(ctx context.Context, frame []byte) error {
 		s.writeTimer.Reset(timeout)
 	}
 	defer s.writeTimer.Stop()
+	s.client.BeginWrite()
+	defer s.client.EndWrite()
 	began := time.Now()
 	// Write without a cancellable context: on cancellation, the WebSocket library would close the connection without a
 	// close code. Use s.end to end the session instead.

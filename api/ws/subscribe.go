@@ -9,6 +9,7 @@ import (
 	"leat/api"
 	"leat/api/internal/wire"
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 )
 
 // Subscribe starts a subscription on a WebSocket. The connection outlives the call, and done is called when it closes.
@@ -35,7 +36,7 @@ type activeSubscription struct {
 }
 
 func (h *subscribeHandler) run(ctx context.Context, s *session) error {
-	subscription, err := h.streams.Subscribe(ctx, h.request)
+	subscription, err := h.streams.Subscribe(readbudget.WithClient(ctx, &s.client), h.request)
 	if err != nil {
 		return err
 	}

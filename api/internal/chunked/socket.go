@@ -41,6 +41,12 @@ func LimitUnsent(ctx context.Context) {
 	onSocket(ctx, func(socket int) { limitUnsent(socket, 2*Bytes) })
 }
 
+// Unsent returns how many written bytes the client has not acknowledged, or 0 if that is unknown.
+func Unsent(ctx context.Context) (bytes int) {
+	onSocket(ctx, func(socket int) { bytes = queuedBytes(socket) })
+	return bytes
+}
+
 // extendWhileDraining restarts the timeout of a blocked write whenever the client has taken bytes from the kernel's buffer.
 // The kernel wakes a writer only when a third of that buffer is free, so a slow client would seem to make no progress.
 // Once stop has returned, w is no longer used.

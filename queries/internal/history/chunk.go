@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
@@ -17,6 +18,7 @@ const (
 	firstChunkRows   = 64 // row limit of the first statement, when the size of the events is not known yet
 	maxChunkEvents   = 4096
 	targetChunkBytes = 1 << 20  // bytes of payloads and lists that a statement should read
+	minEventBytes    = 256      // about what an event without content takes in a response
 	maxChunkBytes    = 16 << 20 // bytes after which a statement is aborted
 )
 
@@ -98,12 +100,12 @@ type chunkStats struct {
 	truncated             bool // the statement was ended early
 }
 
-// nextRowLimit returns the row limit for the next statement, given the limit of this one.
-func (c chunkStats) nextRowLimit(rows int) int {
+// nextRowLimit returns the row limit for the next statement, given the limit of this one and the bytes that it should read.
+func (c chunkStats) nextRowLimit(rows, targetBytes int) int {
 	if c.eventCount == 0 {
 		return rows
 	}
-	wanted := c.eventCount * targetChunkBytes / max(c.sizeBytes, 1)
+	wanted := c.eventCount * targetBytes / max(c.sizeBytes, 1)
 	return max(1, min(wanted, 4*rows, maxChunkEvents))
 }
 
@@ -138,6 +140,8 @@ func (r *LogReader) readChunk(ctx context.Context, limit int, visit func(*record
 		return c, err
 	}
 	defer rows.Close()
+	defer r.row.forget()
+	maxBytes := min(r.maxBytes, max(targetChunkBytes, readbudget.PageBytes(ctx, maxChunkBytes)))
 	targets := r.row.scanTargets()
 	for rows.Next() {
 		if err := rows.Scan(targets...); err != nil {
@@ -148,7 +152,7 @@ func (r *LogReader) readChunk(ctx context.Context, limit int, visit func(*record
 		c.eventCount++
 		c.sizeBytes += record.VariableSizeBytes(e)
 		c.last = e.Position
-		if c.sizeBytes >= r.maxBytes && c.eventCount < limit {
+		if c.sizeBytes >= maxBytes && c.eventCount < limit {
 			c.truncated = true
 			cancel()
 			return c, nil
@@ -179,6 +183,11 @@ func (r *eventScanner) scanTargets() []any {
 		&r.position, &r.at, &r.kind, &r.channelID, &r.delivery, &r.offset, &r.dueAt, &r.expiresAt, &r.priority,
 		&r.key, &r.payload, &r.contentType, &r.headers, &r.actor, &r.messageIDs, &r.messageRanges, &r.originIDs, &r.data, &r.channel,
 	}
+}
+
+// forget lets go of the driver's buffer, which is as large as the last row.
+func (r *eventScanner) forget() {
+	*r = eventScanner{messageIDs: r.messageIDs, messageRanges: r.messageRanges, originIDs: r.originIDs, kindCache: r.kindCache}
 }
 
 // event returns the row that was read last.

@@ -66,8 +66,9 @@ func (l *Log) Events(ctx context.Context, f EventsFilter) (page []record.Event, 
 	} else if stopsAtGap, err = r.stopAtGap(period.Gaps); err != nil {
 		return nil, "", err
 	}
-	for weight, first := 0, true; !r.Done() && weight < request.MaxPageBytes && (first || r.windowWasCheap || !r.scanWindow.Empty() || r.remaining.Empty()); first = false {
-		r.maxBytes = request.MaxPageBytes - weight
+	room := request.PageBytes(ctx)
+	for weight, first := 0, true; !r.Done() && weight < room && (first || r.windowWasCheap || !r.scanWindow.Empty() || r.remaining.Empty()); first = false {
+		r.maxBytes = room - weight
 		err := r.Next(ctx, func(e *record.Event) {
 			page = append(page, record.CloneEvent(e))
 			weight += record.VariableSizeBytes(e)

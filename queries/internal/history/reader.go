@@ -10,6 +10,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/progress"
+	"leat/eventstore/readbudget"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
@@ -218,13 +219,13 @@ func (r *LogReader) readNextChunk(ctx context.Context, visit func(*record.Event)
 			return err
 		}
 	}
-	limit := min(r.nextRowLimit, r.eventsLeft)
+	limit := min(r.nextRowLimit, r.eventsLeft, readbudget.PageBytes(ctx, maxChunkBytes)/minEventBytes)
 	c, err := r.readChunk(ctx, limit, visit)
 	if err != nil && c.eventCount == 0 {
 		return err
 	}
 	r.eventsLeft -= c.eventCount
-	r.nextRowLimit = c.nextRowLimit(r.nextRowLimit)
+	r.nextRowLimit = c.nextRowLimit(r.nextRowLimit, readbudget.PageBytes(ctx, targetChunkBytes))
 	switch {
 	case err != nil || c.truncated || c.eventCount == limit: // there may be more events
 	case r.filter.Backwards:

@@ -94,6 +94,7 @@ func (r *LogReader) readArchivedChunk(ctx context.Context, visit func(*record.Ev
 		visit(e)
 		r.advanceTo(e.Position)
 	}
+	clear(r.scanned[:n]) // lets go of their memory
 	r.scanned = r.scanned[n:]
 	r.eventsLeft -= n
 	if len(r.scanned) == 0 {
@@ -102,6 +103,14 @@ func (r *LogReader) readArchivedChunk(ctx context.Context, visit func(*record.Ev
 	}
 	r.scanWindow, r.windowWasCheap = Range{1, 0}, !r.nextIsArchived()
 	return nil
+}
+
+// ReadAheadBytes returns the memory of the events that the reader has taken from the archive, and Next has yet to return.
+func (r *LogReader) ReadAheadBytes() (bytes int) {
+	for _, e := range r.scanned {
+		bytes += record.VariableSizeBytes(e) + record.DecodedEventBytes
+	}
+	return bytes
 }
 
 // An erasure stays queued for as long as a file is damaged, although it has reached all others.
@@ -115,6 +124,7 @@ func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, la
 		return nil, 0, cmp.Or[error](err, errArchiveErasing)
 	}
 	f := &r.filter
+	maxBytes := min(r.maxBytes, max(targetChunkBytes, request.PageBytes(ctx)))
 	found, err := r.log.readArchive(ctx, func(a *Archive) error {
 		r.view.boundary = a.End + 1 // retention may have moved it
 		low := r.remaining.Low
@@ -138,7 +148,7 @@ func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, la
 				size = size + record.VariableSizeBytes(e) + record.DecodedEventBytes
 			}
 			scanned++
-			if scanned < maxWindowEvents && len(events) < r.eventsLeft && size < min(r.maxBytes, request.MaxPageBytes) {
+			if scanned < maxWindowEvents && len(events) < r.eventsLeft && size < maxBytes {
 				return true, nil
 			}
 			last = w.Position

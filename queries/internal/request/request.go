@@ -2,10 +2,12 @@
 package request
 
 import (
+	"context"
 	"strings"
 	"unicode/utf8"
 
 	"leat/eventstore"
+	"leat/eventstore/readbudget"
 )
 
 // Limits of pages.
@@ -49,3 +51,6 @@ func ChannelNotFound(name string) *eventstore.Error {
 // MaxPageBytes limits a page's stored size: payloads, headers and ID lists. Rows beyond the limit go to the next page. A
 // single oversized row gets a page of its own.
 const MaxPageBytes = 8 << 20
+
+// PageBytes returns the limit for a page that is read with ctx: MaxPageBytes, or less while the broker is short of memory.
+func PageBytes(ctx context.Context) int { return readbudget.PageBytes(ctx, MaxPageBytes) }

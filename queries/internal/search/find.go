@@ -30,8 +30,8 @@ const (
 	maxFindBytes      = 64 << 20 // maximum payload bytes that one statement searches
 )
 
-// maxFoundBytes is the size of payloads and histories at which a search ends as if it had reached its limit.
-const maxFoundBytes = 16 << 20
+// maxFoundBytes returns the size of payloads and histories at which a search ends as if it had reached its limit.
+func maxFoundBytes(ctx context.Context) int { return 2 * request.PageBytes(ctx) }
 
 // FindFilter selects messages by their content. Messages must match all fields that are set.
 type FindFilter struct {
@@ -180,7 +180,7 @@ func (f *FindFilter) stepContext(ctx context.Context, v *history.View) context.C
 // searchInSteps searches the range of found until its end or the limit.
 func searchInSteps(ctx context.Context, log *history.Log, f FindFilter, found *Found, progress func(Found)) error {
 	// Look further beyond the limit with each step, in case most events with a key are not messages.
-	for lookAhead := 1; found.Searched > found.From && len(found.Messages) < f.Limit && found.bytes < maxFoundBytes; lookAhead = min(4*lookAhead, maxFindCandidates) {
+	for lookAhead := 1; found.Searched > found.From && len(found.Messages) < f.Limit && found.bytes < maxFoundBytes(ctx); lookAhead = min(4*lookAhead, maxFindCandidates) {
 		found.reportProgress(ctx)
 		var step Found
 		var omitted []spec.Omission
@@ -239,14 +239,14 @@ func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before 
 	step.BeforeID = 0
 	pages := hitPages{view: v, filter: f, hits: hits[:min(examined, len(hits))]}
 	for i, h := range hits {
-		if i == examined || len(step.Messages) == limit || step.bytes >= maxFoundBytes {
+		if i == examined || len(step.Messages) == limit || step.bytes >= maxFoundBytes(ctx) {
 			step.Searched = h.position + 1
 			if hits[i-1].position == h.position {
 				step.BeforeID = hits[i-1].id
 			}
 			break
 		}
-		page, err := pages.pageOf(ctx, i, limit-len(step.Messages), maxFoundBytes-step.bytes)
+		page, err := pages.pageOf(ctx, i, limit-len(step.Messages), maxFoundBytes(ctx)-step.bytes)
 		if err != nil {
 			return step, err
 		}
