@@ -24,6 +24,11 @@ var peakScenarios = []peakScenario{
 	{"flood-small", flood{rate: 6000, sizes: []int{smallPayload}}.run},
 	{"flood-large", flood{rate: 600, sizes: []int{smallPayload, 4000, largePayload}}.run},
 	{"import", (*arena).besideImport},
+	{"readers-catch-up", (*arena).catchUpAtOnce},
+	{"readers-of-log", stalledReaders{allEvents}.run},
+	{"readers-of-pages", stalledReaders{streamPage}.run},
+	{"readers-subscribed", stalledReaders{subscription}.run},
+	{"readers-mixed", stalledReaders{allEvents, eventPage, streamPage, subscription, durablePage}.run},
 	{"ceiling", (*arena).ceilings},
 }
 
