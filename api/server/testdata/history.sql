@@ -17,7 +17,7 @@ with orders as (
 ), mails as (
     select i.cause as order_id, i.id as invoice, leat.publish('mails', '{}', caused_by => array[i.id]) as id from invoices i
 )
-select json_build_object('thenPortion', :n, 'thenOrder', min(order_id), 'thenInvoice', min(invoice), 'thenMail', min(id), 'then', max(id)) from mails;
+select json_build_object('thenPortion', :n, 'thenOrder', min(order_id), 'thenLastOrder', max(order_id), 'thenInvoice', min(invoice), 'thenMail', min(id), 'then', max(id)) from mails;
 select json_build_object('thenTime', to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'));
 
 select leat.ack(q, array(select receipt from leat.poll(q, 1000))) from unnest(array['orders', 'invoices']) q;
