@@ -159,6 +159,9 @@ type EventsFilter = history.EventsFilter
 //	// returns. There may be no event, because each call reads only a bounded part of the log.
 //	Next(ctx context.Context, visit func(*record.Event)) error
 //
+//	// ReadAheadBytes returns the memory of the events that the reader has taken from the archive, and Next has yet to return.
+//	ReadAheadBytes() (bytes int)
+//
 //	// Settled returns the upper bound of the reader's range of log positions, which Extend can raise.
 //	Settled() eventstore.Position
 type LogReader = history.LogReader
