@@ -193,6 +193,26 @@ func TestEachReturnUndoesOneForward(t *testing.T) {
 	require.Empty(t, checker.Violations)
 }
 
+// An error queue that is its own dead-letter target is not where its messages have failed.
+func TestReturnPassesOverForwardsToItself(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.forwardAlong("work failed")
+	b.setPolicy("failed", moving())
+	b.publishTexts("failed", "bob", "never elsewhere")
+	for range 3 {
+		b.rejectIn("failed", b.receive("failed", 2)...)
+	}
+	result := b.returnAll("failed", "")
+	require.Equal(t, map[string]int64{"work": 1}, result.Returned)
+	require.Equal(t, obstacles{{Reason: "not_dead_letter"}: 1}, result.Skipped)
+	require.Equal(t, "ann", b.receive("work", 1)[0].RoutingKey)
+	b.verify()
+	checker := invariants.New(0)
+	require.NoError(t, checker.Read(ctx, b.pool))
+	require.Empty(t, checker.Violations)
+}
+
 func TestSendingBackUndoesSeveralForwards(t *testing.T) {
 	t.Parallel()
 	for name, send := range map[string]func(b broker, to string){

@@ -50,10 +50,11 @@ $$;
 
 -- Follows the lineage of messages back through forwards and operators' redrives, and returns the forwards. The arrays have an element for
 -- each: the message, the number of steps to it, the queues that it left and entered, its dead letter, and its position. The search ends
--- before it would go round a retry loop. It also ends at a forward out of a queue with the name back_to. If that is null, it
--- looks only for the last forward into the messages' own queue.
+-- before it would go round a retry loop, and where all earlier deaths were of the same queue and reason. It also ends at a forward out
+-- of a queue with the name back_to. If that is null, it looks only for the last forward into the messages' own queue. With past_itself, it
+-- goes on past those that this queue has made to itself.
 create function leat_core.walk_forwards(
-    queue integer, ids bigint[], queued boolean, back_to text,
+    queue integer, ids bigint[], queued boolean, back_to text, past_itself boolean,
     out messages bigint[], out steps integer[], out sources integer[], out targets integer[], out parents bigint[], out places bigint[]
 )
 language plpgsql stable as $$ -- runs under its callers' settings
@@ -65,12 +66,13 @@ declare
 begin
     for step in 1 .. 1000 loop -- retention keeps no more ancestors
         with arrived as materialized (
-            select m.id, m.parent, a.routed, a.channel_id as target, e.channel_id as source, e.forwarded, e.is_last
+            select m.id, m.parent, a.routed, a.channel_id as target, e.channel_id as source, e.forwarded, e.is_last, a.died_one_way
             from (
-                select a.channel_id, a.routed, array_agg(a.id) as ids, array_agg(a.parent) as parents
+                select a.channel_id, a.routed, a.headers ? 'leat-deaths' and a.headers #> '{leat-deaths,1}' is null as died_one_way,
+                    array_agg(a.id) as ids, array_agg(a.parent) as parents
                 from leat_core.arrivals(case when step = 1 then queue end, array(select distinct unnest(ancestors) order by 1), retained => queued) a
                 where a.routed is not null
-                group by 1, 2
+                group by 1, 2, 3
             ) a
             cross join lateral (
                 select e.channel_id, e.data ->> 'cause' = 'dead_letter' as forwarded, coalesce(c.name = back_to, a.channel_id = queue) as is_last
@@ -86,7 +88,12 @@ begin
             full join arrived a on a.id = w.ancestor
         ), judged as (
             select j.*, j.forwarded and (whole or j.target = queue) and (step = 1 or not j.lap @> j.source) as wanted,
-                not (j.forwarded and (j.is_last or j.lap @> j.source)) as goes_on
+                case
+                    when not j.forwarded then true
+                    when j.died_one_way then false
+                    when j.source = queue and j.target = queue then past_itself
+                    else not (j.is_last or j.lap @> j.source)
+                end as goes_on
             from joined j
             where j.id is not null
         )
@@ -105,9 +112,9 @@ $$;
 -- Returns those messages of a queue that another queue has forwarded to it, also if they have been away since, and an operator has sent
 -- them back. source is that queue, parent is its dead letter, routed is the position of the forward, and cause is the data of
 -- message.dead_lettered. With back_to, it returns a row for each forward since a message left that queue, or else for all in its lineage.
--- step grows with their age.
+-- step grows with their age. past_itself is that of leat_core.walk_forwards.
 -- queued says that the messages are still in the queue. Otherwise it may miss some that are older than the log's retention.
-create function leat_core.forwards(queue integer, ids bigint[], queued boolean, back_to text default null)
+create function leat_core.forwards(queue integer, ids bigint[], queued boolean, back_to text default null, past_itself boolean default false)
 returns table (id bigint, step integer, source integer, target integer, parent bigint, routed bigint, died_at timestamptz, cause jsonb)
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
 #variable_conflict use_column
@@ -123,7 +130,7 @@ declare
     distance bigint;
     death    record;
 begin
-    select w.* into copies, steps, sources, targets, parents, places from leat_core.walk_forwards(queue, ids, queued, back_to) w;
+    select w.* into copies, steps, sources, targets, parents, places from leat_core.walk_forwards(queue, ids, queued, back_to, past_itself) w;
     missing := leat_core.series(coalesce(cardinality(copies), 0));
     foreach distance in array '{64, 512, 4096, 32768, 262144, 10000000}'::bigint[] loop
         exit when missing = '{}';
@@ -190,12 +197,12 @@ $$;
 -- Returns the forwards in the lineage of queued messages, and says which of them are undone if an operator sends the messages to the
 -- channel destination. Those are the ones whose step is at most depth:
 --
--- - Without a destination, a message returns to the queue that has forwarded it, and the result has only that forward.
+-- - Without a destination, a message returns to the queue that has forwarded it. Forwards of its queue to itself do not count as that.
 -- - If the destination has forwarded the message, or an earlier queue of that name, all forwards since then are undone.
 -- - Otherwise the message goes back to its first failure. What has expired before that may have come from a delay queue, whose
 --   forward is a part of its route. If waiting is true, the message waits in an error queue, so the forward into that is always undone.
 --
--- own marks the forward into the message's queue, and kept says that the source has kept its dead letter.
+-- own marks the last forward from another queue into the message's queue, and kept says that the source has kept its dead letter.
 create function leat_core.forwards_to_undo(queue integer, ids bigint[], destination text, waiting boolean)
 returns table (id bigint, step integer, depth integer, own boolean, kept boolean, source integer, name text, gone boolean, parent bigint,
     died_at timestamptz, cause jsonb)
@@ -205,8 +212,8 @@ begin
     return query
     with forwards as materialized (
         select f.*, c.name::text collate "default" as name, c.deleted_at is not null as gone, row_number() over () as n,
-            f.step = min(f.step) filter (where f.target = queue) over (partition by f.id) as own
-        from leat_core.forwards(queue, ids, queued => true, back_to => destination) f
+            f.step = min(f.step) filter (where f.target = queue and f.source <> queue) over (partition by f.id) as own
+        from leat_core.forwards(queue, ids, queued => true, back_to => destination, past_itself => true) f
         cross join lateral (select c.name, c.deleted_at from leat.channels c where c.id = f.source offset 0) c
     ), moved as materialized (
         select unnest(leat_core.moving_forwards(array_agg(f.source order by f.n), array_agg(f.parent order by f.n),

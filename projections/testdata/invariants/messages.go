@@ -259,6 +259,9 @@ func (m *message) undoneForwards(target *queue, moved bool) (undone []*message) 
 			continue
 		}
 		source := a.forwardOf.key.queue
+		if source == m.key.queue && a.key.queue == source { // to itself
+			continue
+		}
 		if lap = append(lap, a.key.queue); a != m && slices.Contains(lap, source) { // a retry loop
 			break
 		}
