@@ -260,7 +260,8 @@ begin
             raise exception 'The recall has found no room in %, or in a queue that is linked to it. It goes on only while consumers make room.', to_json(entry.name)
                 using errcode = 'LE092';
         end if;
-        w := leat_core.write_messages(entry.id, false, page.keys, null, array_fill(r.actor, array[page.kept::integer]), page.headers,
+        w := leat_core.write_messages(entry.id, false, page.keys, null, array_fill(r.actor, array[page.kept::integer]),
+            leat_core.readdress_republished((select c from leat.channels c where c.id = r.source_id), entry, page.origins, page.keys, page.headers),
             priorities => page.priorities, requests => array_fill(1, array[page.kept::integer]), timeout_ms => timeout_ms,
             msg_indexes => reach.msg_indexes, channels => coalesce(reach.channels, '{}'), keys => reach.keys,
             cause => 'republish', source => r.source_id, parents => page.ids, origins => page.origins);

@@ -159,6 +159,22 @@ begin
 end
 $$;
 
+-- Returns the name of an AMQP queue in its virtual host, like rabbitmq.AddressOf. It is null for any other channel.
+create function leat_core.amqp_queue_name(queue leat.channels) returns text
+language plpgsql stable as $$
+declare
+    vhost text := queue.amqp ->> 'vhost';
+    name  text := substr(regexp_replace(queue.name, '\.@queue(-escaped)?(:[^@]*)?$', ''), case when vhost = '/' then 1 else length(vhost) + 2 end);
+begin
+    if queue.name ~ '\.@queue-escaped(:[^@]*)?$' then
+        name := (
+            select convert_from(string_agg(coalesce(decode(m.part[1], 'hex'), convert_to(m.part[2], 'UTF8')), '' order by m.n), 'UTF8')
+            from regexp_matches(name, '%(..)|([^%]+)', 'g') with ordinality m (part, n));
+    end if;
+    return name;
+end
+$$;
+
 -- Dead-letters new messages that a queue has refused under reject-publish-dlx. first is the lowest new id.
 create function leat_core.dead_letter_refused(queue leat.channels, now_ timestamptz, first bigint, refused int8multirange) returns void
 language plpgsql as $$

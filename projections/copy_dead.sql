@@ -36,7 +36,8 @@ create function leat_core.dead_copies(
 language plpgsql as $$ -- runs under its callers' settings
 #variable_conflict use_variable
 declare
-    kind jsonb := jsonb_build_object('queue', channel.name, 'reason', reason);
+    kind      jsonb := jsonb_build_object('queue', channel.name, 'reason', reason);
+    moved_key text := case when channel.amqp is not null then leat_core.amqp_queue_name(channel) end;
 begin
     if leat_core.amqp_argument(channel.amqp, 'x-dead-letter-routing-key') = '' then
         channel.dead_letter_key := coalesce(channel.dead_letter_key, '');
@@ -46,7 +47,7 @@ begin
             m.routing_key, null, null, actor, m.headers)::leat.arrival
         from (
             select row_number() over (order by i.id) as n, i.id, i.origin, p.priority,
-                coalesce(channel.dead_letter_key, r.routing_key) as routing_key,
+                coalesce(channel.dead_letter_key, k.key) as routing_key,
                 coalesce(r.headers, '{}') || jsonb_build_object('leat-deaths',
                         case when (d.deaths #> '{0,count}') = '1' and o.headers ? 'CC'
                             then jsonb_set(d.deaths, '{0,keys}', (d.deaths #> '{0,keys}')
@@ -54,10 +55,13 @@ begin
                             else d.deaths end)
                     || case when o.headers is not null and channel.dead_letter_key is not null then '{"amqp-keys": null}'::jsonb else '{}' end as headers
             from leat.queue_runs r
+            cross join lateral ( -- a moved message fails under the key with which AMQP consumers get it (leat_core.readdress)
+                select coalesce(case when r.headers #>> '{leat-moved-to,queue}' = channel.name then moved_key end, r.routing_key)
+            ) k (key)
             cross join lateral (
                 select jsonb_build_array(
                         coalesce((jsonb_agg(d.death) filter (where d.death @> kind)) -> 0, jsonb_build_object(
-                            'at', to_char(now_ at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'), 'keys', jsonb_build_array(r.routing_key),
+                            'at', to_char(now_ at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'), 'keys', jsonb_build_array(k.key),
                             'from', r.headers #> '{leat-deaths,0,to}'))
                         || kind || jsonb_build_object('to', entry.name, 'count', coalesce(sum((d.death ->> 'count')::integer) filter (where d.death @> kind), 0) + 1)
                         || case when channel.amqp is not null and bool_or(d.death @> kind)

@@ -37,11 +37,10 @@ begin
                 jsonb_set(j.deaths, '{0,to}', coalesce(j.headers #> '{leat-deaths,0,to}', 'null')))
             end as headers,
             -- A message in any other queue shows that it came through AMQP's default exchange by its key.
-            f.name is distinct from entry.name
-                and (coalesce(entry.amqp, channel.amqp) is not null or j.key in (channel.name, f.name) or j.headers ? 'leat-moved-to') as stranger
+            j.former is distinct from entry.id and (coalesce(entry.amqp, channel.amqp) is not null or j.headers ? 'leat-moved-to'
+                or j.key in (channel.name, (select c.name::text collate "default" from leat.channels c where c.id = j.former))) as stranger
         from joined j
         cross join lateral leat_core.uncapped_priority(j.rank, channel.max_priority, j.origin) p
-        left join lateral (select c.name::text collate "default" from leat.channels c where c.id = j.former offset 0) f (name) on true
         where j.id is not null and j.planned
         order by j.id
     ) m;
@@ -53,7 +52,7 @@ $$;
 
 -- An AMQP consumer may retry a message by publishing it to the exchange and with the key of its delivery. This function finds those of the
 -- wanted messages that would not reach entry again that way. They get the header leat-moved-to, as {"queue": name} or {"exchange": name},
--- with which they are delivered as if they had been published to entry.
+-- with which they are delivered as if they had been published to entry. The others lose the header of an earlier move.
 create function leat_core.readdress(entry leat.channels, wanted boolean[], origins bigint[], keys text[], inout headers jsonb[])
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -63,11 +62,12 @@ declare
     n       integer;
 begin
     for address in
-        select coalesce(m.headers #>> '{leat-deaths,0,to}', m.headers #>> '{leat-moved-to,queue}', m.headers #>> '{leat-moved-to,exchange}', m.first) as name,
+        select coalesce(m.headers #>> '{leat-deaths,0,to}', m.first) as name,
             array_agg(m.n::integer) as indexes, array_agg(m.key) as keys, array_agg(m.headers) as headers
         from (
             select u.n, u.key, coalesce(e.headers, '{}') || coalesce(u.headers, '{}') as headers,
-                (select c.name::text collate "default" from leat.channels c where c.id = e.channel_id) as first
+                coalesce(e.headers #>> '{leat-moved-to,queue}', e.headers #>> '{leat-moved-to,exchange}', -- a correction may have been moved
+                    (select c.name::text collate "default" from leat.channels c where c.id = e.channel_id)) as first
             from unnest(wanted, origins, keys, headers) with ordinality u (wanted, origin, key, headers, n)
             cross join lateral leat_core.event(u.origin) e
             where u.wanted
@@ -75,6 +75,9 @@ begin
         ) m
         group by 1
     loop
+        foreach n in array address.indexes loop
+            headers[n] := nullif(headers[n] - 'leat-moved-to', '{}');
+        end loop;
         continue when address.name = entry.name;
         lost := array(
             select unnest(address.indexes)
@@ -87,6 +90,21 @@ begin
             headers[n] := jsonb_set(coalesce(headers[n], '{}') || mark, '{leat-deaths,0,to}', 'null');
         end loop;
     end loop;
+end
+$$;
+
+-- Returns the headers of messages that are republished from the channel source into entry. A republish keeps routing keys, by which consumers
+-- may dispatch. So it readdresses only those messages whose key says nothing, or is hidden already.
+create function leat_core.readdress_republished(source leat.channels, entry leat.channels, origins bigint[], keys text[], inout headers jsonb[])
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    own_key text := coalesce(leat_core.amqp_queue_name(source), source.name);
+begin
+    if source.kind = 'queue' and source.id <> entry.id then
+        headers := leat_core.readdress(entry, array(
+            select m.key = own_key or coalesce(m.key, '') = '' and entry.amqp is not null or m.headers ? 'leat-moved-to'
+            from unnest(keys, headers) m (key, headers)), origins, keys, headers);
+    end if;
 end
 $$;
 

@@ -227,14 +227,7 @@ func TestMovedMessageCanBeRetried(t *testing.T) {
 			require.NoError(t, ch.QueueBind(queue, "", exchange, false, nil))
 		}
 	}
-	get := func(queue string) (d rabbit.Delivery) {
-		t.Helper()
-		require.Eventually(t, func() (found bool) {
-			d, found, _ = ch.Get(queue, false)
-			return found
-		}, time.Minute, 5*time.Millisecond)
-		return d
-	}
+	get := func(queue string) rabbit.Delivery { return awaitGet(t, ch, queue) }
 	move := func() {
 		require.Eventually(t, func() bool {
 			result, err := b.Return(t.Context(), "parked", api.ReturnRequest{All: true, To: new("tasks")}, nil)
@@ -268,6 +261,22 @@ func TestMovedMessageCanBeRetried(t *testing.T) {
 	move()
 	retry("orders", "order.made")
 
+	publish(t, ch, "entry", "order.paid", texts("moved there and back")...)
+	_, err := b.Return(t.Context(), "tasks", api.ReturnRequest{All: true, To: new("parked")}, nil)
+	require.NoError(t, err)
+	move()
+	retry("entry", "order.paid")
+
+	declare(t, ch, "past", nil)
+	require.NoError(t, ch.QueueBind("past", "kept", "amq.direct", false, nil))
+	publish(t, ch, "", "past", texts("republished")...)
+	publish(t, ch, "amq.direct", "kept", texts("republished with its key")...)
+	_, err = b.Republish(t.Context(), api.RepublishRequest{Source: "past", Target: "tasks"}, nil)
+	require.NoError(t, err)
+	first, second := get("tasks"), get("tasks")
+	require.Equal(t, []string{"", "tasks", "amq.direct", "kept"}, []string{first.Exchange, first.RoutingKey, second.Exchange, second.RoutingKey})
+	require.NoError(t, second.Ack(true))
+
 	for to, address := range map[string][2]string{"tasks": {"", "tasks"}, "entry.exchange": {"entry", "source"}} {
 		_, err := b.DeclareChannel(t.Context(), "source", api.ChannelSpec{})
 		require.NoError(t, err)
@@ -279,6 +288,35 @@ func TestMovedMessageCanBeRetried(t *testing.T) {
 		}, time.Minute, 5*time.Millisecond)
 		retry(address[0], address[1])
 	}
+}
+
+// A moved message that fails again is dead-lettered under the key of its delivery.
+func TestMovedMessageFailsUnderItsNewKey(t *testing.T) {
+	t.Parallel()
+	b := start(t)
+	ch := b.channel(t)
+	declare(t, ch, "parked", nil)
+	declare(t, ch, "failed", nil)
+	for channel, queue := range map[string]string{"tasks": "tasks", "tasks .@queue": "tasks ", "t%C3%A2ches%C2%A0.@queue-escaped": "tâches\u00a0"} {
+		declare(t, ch, queue, rabbit.Table{"x-dead-letter-exchange": "amq.direct"})
+		require.NoError(t, ch.QueueBind("failed", queue, "amq.direct", false, nil))
+		publish(t, ch, "", "parked", texts("job")...)
+		_, err := b.Return(t.Context(), "parked", api.ReturnRequest{All: true, To: &channel}, nil)
+		require.NoError(t, err)
+		require.NoError(t, awaitGet(t, ch, queue).Reject(false))
+		d := awaitGet(t, ch, "failed")
+		require.Equal(t, queue, d.RoutingKey)
+		require.Equal(t, []any{queue}, d.Headers["x-death"].([]any)[0].(rabbit.Table)["routing-keys"])
+	}
+}
+
+func awaitGet(t *testing.T, ch *rabbit.Channel, queue string) (d rabbit.Delivery) {
+	t.Helper()
+	require.Eventually(t, func() (found bool) {
+		d, found, _ = ch.Get(queue, false)
+		return found
+	}, time.Minute, 5*time.Millisecond)
+	return d
 }
 
 func TestRefusals(t *testing.T) {
