@@ -26,7 +26,10 @@ const reasonRejected = "rejected"
 // readdress delivers a moved message as if it had been published to where it was moved. A consumer that retries it by its exchange and
 // key then gets it again.
 func (c *connection) readdress(headers codec.Table, m *outgoingMessage) {
-	moved, _ := headers.Get(movedToHeader).(codec.Table)
+	moved, ok := headers.Get(movedToHeader).(codec.Table)
+	if !ok {
+		return
+	}
 	if exchange, ok := moved.Get("exchange").(string); ok {
 		m.exchange = c.sourceExchangeName(exchange, m.source.queueChannelName)
 	} else if wasMovedTo(headers, m.source.queueChannelName) {
