@@ -17,10 +17,13 @@ func TestOnlyAPublishOrANewLimitEvicts(t *testing.T) {
 	}
 	ready := func() int64 { return read[api.Channel](s.must(200, "GET", "/v1/channels/q", "")).Counts.Ready }
 	s.declare("q", policy("1h", 2))
+	var leased []api.Delivery
 	for range 3 {
-		s.makeDead("k", 2)
+		s.publish("q", `{"payload": 1}`)
+		s.publish("q", `{"payload": 2}`)
+		leased = append(leased, s.poll("q", 2)...)
 	}
-	s.recover(`{"all": true}`)
+	s.must(200, "POST", "/v1/queues/q/release", `{"receipts": `+receipts(leased...)+`}`)
 
 	for _, patch := range []string{`{"policy": {"paused": "repair"}}`, `{"policy": {"paused": ""}}`, policy("2h", 2)} {
 		require.Zero(t, read[api.Channel](s.must(200, "PATCH", "/v1/channels/q", patch)).Dropped, patch)
