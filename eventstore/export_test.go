@@ -14,7 +14,7 @@ func Statements() []string {
 		appendResealedSQL, sealOfSQL, format1EndSQL, insertSealSQL, markFormat1SQL, sealsToRehashSQL, renumberChannelsSQL, resealedBlockSQL, transactionsSQL,
 		segmentsSQL, segmentsAtPositionsSQL, segmentOfLeafSQL, lastSegmentSQL, channelNamesSQL, insertSegmentSQL, readEventsSQL, unsaltedPositionsSQL, recordRewritesSQL,
 		expiredSegmentsSQL, pruneSegmentSQL, segmentRootsSQL, segmentToSignSQL, setLogOriginSQL, saveCheckpointSQL, lastCheckpointSQL, channelDeclarationsSQL,
-		partitionSpansSQL, gapsWithinSQL, lastRestoreSQL, lastErasureSQL, firstEventSQL, treeStartSQL,
+		channelsInScopeSQL, partitionSpansSQL, gapsWithinSQL, lastRestoreSQL, lastErasureSQL, firstEventSQL, treeStartSQL,
 		logDroppedEventSQL, anySealSQL, overwriteKeptDigestsSQL, lockCompactionSQL, logUnchangedSQL, planCompactionSQL, packPartitionSQL, stagePartitionSQL, keptEventsSQL, snapshotCatalogSQL, retentionDueSQL, firstPositionSQL, pruneHistorySQL, noteStatisticsStartSQL, pruneCausesSQL, logBeginSQL, logPartitionsSQL, logPinsSQL, renewViewCheckpointSQL, takeSnapshotSQL, pauseScansSQL, scanLockClassSQL, tryScanLockSQL, pauseSnapshotsSQL, logBaseSQL, dropLogSQL, sealUnchangedSQL, erasuresSQL, findArchiveSQL, appendLogArchivedSQL, takeOverArchiveSQL, requestArchiveCheckSQL, uncheckedRangesSQL, requestKeptCheckSQL, checkDiskSQL, notifyBrokersSQL, notifyQueueSQL, registerBrokerSQL, deregisterBrokerSQL, localSyncCommitSQL, writeReplayMarkerSQL, lastReplayedMarkerSQL,
 	}
 }

@@ -227,7 +227,7 @@ func checkTasks(t *testing.T, p *clitest.Process, pool *pgxpool.Pool) {
 	_, err := pool.Exec(t.Context(), `select leat_core.declare_channel('retained', 'stream', 'stream', '{"retention_age": "01:00:00"}', 'test')`)
 	require.NoError(t, err)
 	defer p.Leat("channel", "delete", "retained")
-	failed := regexp.MustCompile(`task streams +failed .*trim_streams\(integer\) does not exist`)
+	failed := regexp.MustCompile(`task streams +failed .*trim_streams\(integer, \w+\) does not exist`)
 	for _, c := range []struct {
 		sql   string
 		fails bool
