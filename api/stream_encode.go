@@ -31,7 +31,7 @@ func StreamMessageOf(m *domain.StreamMessage) StreamMessage {
 // EncodeStreamMessage returns the JSON of a message. It is the encoder to pass to domain.StreamMessage.Encoded.
 func EncodeStreamMessage(m *domain.StreamMessage) []byte {
 	wire := StreamMessageOf(m)
-	return mustAppendJSON(make([]byte, 0, len(m.Payload)+len(m.Headers)+len(m.RoutingKey)+200), &wire)
+	return mustAppendJSON(nil, &wire)
 }
 
 // appendWithLease appends the JSON of a message with the lease as its first member.

@@ -23,6 +23,20 @@ func TestMapsAreSortedWithTheirRawValues(t *testing.T) {
 	require.Equal(t, "{"+want[1:]+"}", string(got))
 }
 
+func TestBytesAreWrittenInBase64(t *testing.T) {
+	t.Parallel()
+	value := struct {
+		Bytes, Empty, Nil []byte
+		Raw               json.RawMessage
+		Pointer, Absent   *[]byte
+		Omitted           []byte `json:",omitempty"`
+		List              [][]byte
+	}{Bytes: []byte{0xff}, Empty: []byte{}, Raw: []byte("[ 1 ]"), Pointer: &[]byte{1, 2}, List: [][]byte{{1, 2, 3}, {}}}
+	got, err := wire.Append(nil, value)
+	require.NoError(t, err)
+	require.Equal(t, `{"Bytes":"/w==","Empty":"","Nil":"","Raw":[ 1 ],"Pointer":"AQI=","Absent":null,"List":["AQID",""]}`, string(got)) //nolint:testifylint // white space matters
+}
+
 // A payload at the decoders' limit of depth must not make the frame around it unreadable.
 func TestDeepPayloadsFitIntoFrames(t *testing.T) {
 	t.Parallel()
