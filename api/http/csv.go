@@ -91,7 +91,9 @@ func (s *server) exportEvents(c *call, filter queries.EventsFilter) error {
 		}
 		failed := table.Write([]api.Event{})
 		err = log.Next(ctx, func(e *queries.Event) { failed = cmp.Or(failed, table.Write([]api.Event{EventOf(e)})) })
-		c.page.Add(log.ReadAheadBytes())
+		if ahead := log.ReadAheadBytes(); ahead > 0 { // the budget would take 0 for the size of the page
+			c.page.Add(ahead)
+		}
 		return !log.Done(), cmp.Or(err, failed)
 	})
 }

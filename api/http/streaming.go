@@ -60,7 +60,10 @@ func (s *server) streamSubscription(c *call, f messageFraming, request eventstor
 	w := chunkWriter{call: c, writeTimeout: s.Stuck}
 	err = w.writeAndFlush(ctx, f.begin(nil, at, s.LogID))
 	if request.Point != "" {
-		extend := func() { _ = chunked.Extend(ctx, c.w, s.Stuck) } // the write reports a broken connection
+		extend := func() {
+			c.client().MarkSlow()
+			_ = chunked.Extend(ctx, c.w, s.Stuck) // the write reports a broken connection
+		}
 		w.reader = &pointReader{Subscription: subscription, queries: s.Queries, timeout: s.Stuck, extend: extend, held: at.Leases}
 		subscription = w.reader
 	}

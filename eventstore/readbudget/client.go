@@ -16,6 +16,10 @@ type Client struct {
 	writes    int64
 	writing   bool
 	firstRead time.Time
+	seen      progress  // at the last check
+	seenSince time.Time // when that last changed
+	blocked   bool      // a write has made no progress for a whole checkInterval
+	knownSlow bool      // it has made progress after that
 }
 
 // BeginWrite reports that a write to the client begins. Only one may run at a time.
@@ -31,6 +35,13 @@ func (c *Client) EndWrite() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.writing = false
+}
+
+// MarkSlow reports that the client is working although it does not read, as a commit shows.
+func (c *Client) MarkSlow() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.knownSlow = true
 }
 
 // since returns when the client first asked for a turn.
@@ -52,16 +63,24 @@ type progress struct {
 	unsent int
 }
 
-func (c *Client) progress() progress {
+// progress returns that of the running write, and whether the client has shown that it goes on after a pause.
+func (c *Client) progress() (now progress, knownSlow bool) {
 	if c == nil {
-		return progress{}
+		return progress{}, false
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.writing {
-		return progress{}
+	if c.writing {
+		now = progress{c.writes, c.Unsent()}
 	}
-	return progress{c.writes, c.Unsent()}
+	if now != c.seen {
+		c.seen = now
+		c.seenSince = time.Now()
+		c.knownSlow = c.knownSlow || c.blocked
+	} else if c.writing && time.Since(c.seenSince) >= checkInterval {
+		c.blocked = true
+	}
+	return now, c.knownSlow
 }
 
 // interruptWrite makes a write fail, if it is still running.

@@ -9,6 +9,8 @@ const (
 	// checkInterval is how often a hold is checked. It is also the longest turn: a read that takes longer is searching or
 	// waiting for a lock, and others need not wait for that.
 	checkInterval = time.Second
+	// hugeTurn is the longest turn among huge messages. A busy machine needs seconds for each, and must not read them all at once.
+	hugeTurn = 5 * time.Second
 	// stalledAfter is the time without progress after which a client loses its memory, if others wait for it.
 	stalledAfter = 3 * time.Second
 	// stuckAfter is the time for which slow clients may keep all others from reading, although they make progress.
@@ -20,6 +22,7 @@ type Hold struct {
 	pool      *Pool
 	client    *Client
 	pageBytes int
+	turnAt    time.Time // when its turn began
 
 	// The pool's mutex guards these fields.
 	bytes       int
@@ -36,7 +39,7 @@ type Hold struct {
 func (p *Pool) Hold(client *Client) *Hold { return &Hold{pool: p, client: client} }
 
 func (p *Pool) holdInTurn(client *Client, pageBytes int) *Hold {
-	h := &Hold{pool: p, client: client, pageBytes: pageBytes, loading: true, inTurn: true}
+	h := &Hold{pool: p, client: client, pageBytes: pageBytes, turnAt: time.Now(), loading: true, inTurn: true}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	h.timer = time.AfterFunc(checkInterval, h.check)
@@ -60,7 +63,9 @@ func (h *Hold) Add(bytes int) {
 	}
 	h.pool.mu.Lock()
 	defer h.pool.mu.Unlock()
-	if !h.loading { // until then, the size is only a guess
+	if h.loading { // until now, the size was only a guess
+		h.pool.adaptTurns(bytes, h.pageBytes)
+	} else {
 		bytes += h.bytes
 	}
 	if !h.released {
@@ -113,7 +118,7 @@ func (h *Hold) resize(bytes int) {
 	p := h.pool
 	if h.inTurn {
 		h.inTurn = false
-		p.endTurn(bytes, h.pageBytes)
+		p.reading--
 	}
 	p.used += p.counted(bytes) - p.counted(h.bytes)
 	h.bytes = bytes
@@ -122,14 +127,16 @@ func (h *Hold) resize(bytes int) {
 
 // check ends a turn that has lasted too long, or reclaims the memory if others need it more.
 func (h *Hold) check() {
-	now := h.client.progress()
+	now, knownSlow := h.client.progress()
 	h.pool.mu.Lock()
 	reclaimed := false
 	switch {
+	case h.loading && h.pool.expectsHugePages() && time.Since(h.turnAt) < hugeTurn:
+		h.timer.Reset(checkInterval)
 	case h.loading:
 		h.resize(h.pageBytes / 2) // a guess, until the read ends
 	case h.bytes <= Allowance:
-	case h.mustYield(now):
+	case h.mustYield(now, knownSlow):
 		reclaimed = true
 		h.release()
 	default:
@@ -146,13 +153,16 @@ func (h *Hold) check() {
 }
 
 // mustYield notes the client's progress, and reports whether the hold has to give way. The caller holds the pool's mutex.
-func (h *Hold) mustYield(now progress) bool {
+func (h *Hold) mustYield(now progress, knownSlow bool) bool {
 	if now != h.seen {
 		h.seen = now
 		h.seenSince = time.Now()
 	}
+	// TCP reports the progress of a slow client in steps that may be half a minute apart. Between writes, yielding
+	// disconnects nobody.
+	stalled := time.Since(h.seenSince) >= stalledAfter && (!knownSlow || now.write == 0)
 	waited, stuck := h.pool.shortage()
-	return waited >= checkInterval && time.Since(h.seenSince) >= stalledAfter || stuck >= stuckAfter
+	return stalled && waited >= checkInterval || stuck >= stuckAfter
 }
 
 type holdKey struct{}

@@ -127,20 +127,22 @@ func (p *Pool) nextInLine() *list.Element {
 	return newest
 }
 
-// endTurn ends a read, whose page takes so many bytes. The caller holds mu, and calls admit afterwards.
-func (p *Pool) endTurn(bytes, limit int) {
-	p.reading--
+// adaptTurns learns from the size of a page how many reads may run at a time. The caller holds mu, and calls admit afterwards.
+func (p *Pool) adaptTurns(bytes, limit int) {
 	switch {
 	case bytes > limit+hugeBytes:
 		p.hugeAt = time.Now()
 		p.turns = 1
-	case time.Since(p.hugeAt) < hugeFor:
+	case p.expectsHugePages():
 	case bytes > limit:
 		p.turns = min(p.turns+1, firstTurns)
 	case p.line.Len() > 0:
 		p.turns = min(p.turns+1, maxTurns)
 	}
 }
+
+// expectsHugePages reports whether a recent page had a huge message. The caller holds mu.
+func (p *Pool) expectsHugePages() bool { return time.Since(p.hugeAt) < hugeFor }
 
 // counted returns how much of a hold counts against the pool. One hold never fills it, however large its message is.
 func (p *Pool) counted(bytes int) int { return min(max(0, bytes-Allowance), p.size/2+1) }

@@ -2,6 +2,7 @@ package readbudget_test
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -87,6 +88,24 @@ func TestOnlyStalledClientsYieldAndOnlyToWaitingReaders(t *testing.T) {
 	})
 }
 
+// A client that reads 5 KB a second shows progress only every 26 s.
+func TestKnownSlowClientsOutlastStalledOnes(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T, pool *readbudget.Pool) {
+		reading, committing := holdFor(t, pool, 10*mib, false), holdFor(t, pool, 10*mib, false)
+		<-time.After(26 * time.Second)
+		reading.EndWrite()
+		reading.BeginWrite()
+		committing.MarkSlow()
+		<-time.After(10 * time.Second)
+		for range 10 {
+			holdFor(t, pool, 20*mib, false)
+		}
+		require.False(t, reading.interrupted.Load())
+		require.False(t, committing.interrupted.Load())
+	})
+}
+
 func TestSlowClientsDoNotBlockAllOthersForLong(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T, pool *readbudget.Pool) {
@@ -134,6 +153,54 @@ func TestSlowReadsLoseTheirTurn(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		begin(t, pool, nil)
 		require.Equal(t, time.Second, time.Since(began))
+	})
+}
+
+// On a busy machine, a huge message takes longer to read than an ordinary turn lasts.
+func TestSlowReadsOfHugeMessagesDoNotPileUp(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T, pool *readbudget.Pool) {
+		var reading atomic.Int64
+		var readers sync.WaitGroup
+		began := time.Now()
+		for range 100 {
+			readers.Go(func() {
+				hold := begin(t, pool, nil)
+				most := int64(6) // until the first page shows its size
+				if time.Since(began) > 3*time.Second {
+					most = 1
+				}
+				assert.LessOrEqual(t, reading.Add(1), most)
+				<-time.After(1500 * time.Millisecond)
+				reading.Add(-1)
+				hold.Add(20 * mib)
+				hold.Release()
+			})
+		}
+		readers.Wait()
+	})
+}
+
+// A response that gives up its first turn, to take one for each chunk, says nothing about the size of pages.
+func TestUnusedTurnsAllowNoMoreReads(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T, pool *readbudget.Pool) {
+		var reading atomic.Int64
+		var readers sync.WaitGroup
+		for range 100 {
+			readers.Go(func() {
+				unused := begin(t, pool, nil)
+				<-time.After(time.Millisecond)
+				unused.Release()
+				hold := begin(t, pool, nil)
+				assert.LessOrEqual(t, reading.Add(1), int64(3))
+				<-time.After(100 * time.Millisecond)
+				reading.Add(-1)
+				hold.Add(20 * mib)
+				hold.Release()
+			})
+		}
+		readers.Wait()
 	})
 }
 
