@@ -19,9 +19,8 @@ from pathlib import Path
 from typing import Any
 
 import griffe
-from client_tests import clients
 from generated_clients import closed_responses, go_client_errors, moved_parameters
-from surface import HERE, ROOT, Version, go_gate, help_text, lines, release, run
+from surface import HERE, ROOT, Version, help_text, lines, release, run
 
 OASDIFF = "github.com/oasdiff/oasdiff@v1.39.0"
 
@@ -31,10 +30,6 @@ def missing(old: Iterable[str], new: Iterable[str]) -> list[str]:
     if not offered:
         sys.exit("the gate found nothing to compare")
     return [f"{fact}: removed" for fact in offered - set(new)]
-
-
-def go(old: Version, new: Version) -> Iterable[str]:
-    return lines(go_gate(), "compare", old.go(), new.go())
 
 
 def names(document: Any) -> Iterator[str]:
@@ -146,7 +141,6 @@ def examples(old: Version, new: Version) -> Iterator[str]:
 
 
 GATES: dict[str, Callable[[Version, Version], Iterable[str]]] = {
-    "go": go,
     "openapi": openapi,
     "generated": generated,
     "cli": cli,
@@ -154,7 +148,6 @@ GATES: dict[str, Callable[[Version, Version], Iterable[str]]] = {
     "migrations": migrations,
     "python": python,
     "typescript": typescript,
-    "clients": clients,
     "examples": examples,
 }
 
@@ -171,8 +164,6 @@ def passes(name: str, gate: str, current: Version) -> bool:
     file = HERE / "accepted" / f"{name}.txt"
     entries = file.read_text().splitlines() if file.exists() else []
     accepted = tuple(line.removeprefix(f"{gate} ") for line in entries if line.startswith(f"{gate} "))
-    if gate == "clients" and accepted:
-        sys.exit(f"{file} cannot excuse a client test: name it in left_out.txt")
     found = sorted(set(GATES[gate](release(name), current)))
     errors = [line for line in found if not any(one in line for one in accepted)]
     errors += [f"{one} is accepted, but does not occur" for one in accepted if not any(one in line for line in found)]

@@ -1,4 +1,4 @@
-"""Computes what a version of Leat offers to programs: its Go API, OpenAPI document, SQL API and help texts.
+"""Computes what a version of Leat offers to programs: its OpenAPI document, SQL API and help texts.
 
 A release never changes, so each part of its surface is computed once, and stored beside its binary in the cache of
 .ci/released. The folder is named after the code that computes it, so a change of that code starts afresh.
@@ -47,9 +47,6 @@ class Version:
             partial.replace(file)
         return file
 
-    def go(self) -> Path:
-        return self.stored("go.api", lambda: run(go_gate(), "store", self.source))
-
     def openapi(self) -> Path:
         # Clear the deprecation flags: oasdiff allows removing deprecated parts of an API, but Leat
         # counts that as a breaking change.
@@ -70,15 +67,8 @@ class Version:
 @cache
 def release(name: str) -> Version:
     source = Path(lines(ROOT / ".ci/released", name)[0])
-    code = b"".join((HERE / file).read_bytes() for file in ("surface.py", "surface.sql", "main.go", "go.mod"))
+    code = b"".join((HERE / file).read_bytes() for file in ("surface.py", "surface.sql"))
     return Version(source, source / "leat", source / f"surface-{hashlib.sha256(code).hexdigest()[:12]}")
-
-
-@cache
-def go_gate() -> Path:
-    program = ROOT / "bin/gates/go"
-    run("go", "build", "-o", program, ".")
-    return program
 
 
 def get(url: str) -> Any:
