@@ -138,10 +138,6 @@ linters:
       - path: _test\.go$
         linters:
           - funlen # a table of cases is long, not complicated
-      - path: compat(_test)?\.go$
-        linters:
-          - staticcheck
-        text: SA1019 # deprecated names are their subject
       - path: (dbtest/missing|amqp/compare_random_test|pubsub/internal/integration/suite_test|pgserver/owner_test)\.go$
         linters:
           - forbidigo

@@ -222,10 +222,6 @@ test-concurrent: postgres
 test-upgrade: postgres ## run the system tests that upgrade from each release; RELEASES=last takes only the last
 	@$(GO_TEST) -timeout=20m -run '^Test(Upgrade|ArchiveOfOldAndNewPrograms)' -skip '^TestUpgradeKeepsMirrorsOfARestoredDatabase$$' $(TESTFLAGS) $(SYSTEM)
 
-.PHONY: compat
-compat: postgres build ## check that programs for the releases still work: make compat GATES='cli sql'
-	@. .ci/environment && python=$$(.ci/python) && "$$python" .ci/gates/gates.py $(GATES)
-
 ##@ Console, clients and examples
 
 .PHONY: console

@@ -131,10 +131,8 @@ class Selection:
             self.shops = True
         elif file in ("go.mod", "go.sum"):
             self.packages |= packages("_test.go") - {SYSTEM}
-        elif file == ".golangci.yml" or file.startswith(".ci/gates/") and file.endswith(".go"):
+        elif file == ".golangci.yml" or file.startswith(".ci/typecheck/"):
             self.others.add("make -s lint")
-        elif file.startswith(".ci/gates/"):
-            self.others.add("make -s compat")
         elif file.startswith("api/console/") and not file.endswith(".go"):
             self.others.add(".ci/console check")
         elif client in ("python", "typescript"):

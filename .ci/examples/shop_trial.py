@@ -1,8 +1,8 @@
 """Runs one example shop while things break, and checks after each fault that every effect has happened exactly once.
 
 A fault strikes at the worst moment, and at the same one on any machine: a deferred trigger holds eight handlers and the
-projector inside their COMMIT. The trial knows only what docs/examples/README.md says of all shops. make compat runs it on
-the last release's shops too. These run as one instance, and leave out the steps that they were not written for.
+projector inside their COMMIT. The trial knows only what docs/examples/README.md says of all shops. It runs on the last
+release's shops too.
 """
 
 import secrets
@@ -136,8 +136,7 @@ class Instance:
 class Trial:
     """A shop with a broker, a database and a database role of its own. The stack removes them."""
 
-    def __init__(self, stack: ExitStack, folder: Path, environment: dict[str, str], released: bool) -> None:
-        self.released = released
+    def __init__(self, stack: ExitStack, folder: Path, environment: dict[str, str]) -> None:
         self.work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         log = stack.enter_context((self.work / "log").open("a"))
         self.broker = stack.enter_context(Broker(folder / "leat.yml"))
@@ -151,9 +150,7 @@ class Trial:
             "PGPASSFILE": str(self.work / "pgpass"),
             "PAYMENTS_URL": self.payments.url,
         }
-        self.instances = [
-            Instance(stack, folder, environment, self.broker.url, log) for _ in range(1 if released else 2)
-        ]
+        self.instances = [Instance(stack, folder, environment, self.broker.url, log) for _ in range(2)]
         self.orders: dict[str, tuple[str, int]] = {}
         """the customer and the cents of each order so far"""
 
@@ -163,10 +160,11 @@ class Trial:
             self.payments_are_down,
             self.handlers_overlap,
             self.sessions_are_terminated,
-            *([] if self.released else [self.dependencies_fail, self.first_instance_is_stopped]),
+            self.dependencies_fail,
+            self.first_instance_is_stopped,
             self.workers_are_killed,
             self.password_is_rotated,  # from here on, read committed
-            *([] if self.released else [self.partitions_are_doubled]),
+            self.partitions_are_doubled,
             self.database_connections_are_cut,
             self.broker_connections_are_cut,
             self.shut_down,
@@ -192,9 +190,8 @@ class Trial:
         expect("the status of release", self.instances[0].launch("release").wait(), 0)
         self.db.execute(GATES)
         self.start(self.instances[0])
-        if not self.released:
-            beside = "select tablename from pg_tables where schemaname = 'public' and tablename like 'leat%'"
-            expect("tables that a migration tool would drop", self.db.execute(beside).fetchall(), [])
+        beside = "select tablename from pg_tables where schemaname = 'public' and tablename like 'leat%'"
+        expect("tables that a migration tool would drop", self.db.execute(beside).fetchall(), [])
 
     def payments_are_down(self) -> None:
         self.payments.is_up = lambda order: False
@@ -442,6 +439,6 @@ class Trial:
         file.replace(self.work / "pgpass")
 
 
-def run_trial(folder: Path, environment: dict[str, str], released: bool) -> None:
+def run_trial(folder: Path, environment: dict[str, str]) -> None:
     with ExitStack() as stack:
-        Trial(stack, folder, environment, released).run()
+        Trial(stack, folder, environment).run()

@@ -20,6 +20,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 EXAMPLES = ROOT / "docs/examples"
 SHOP = EXAMPLES / "shop"
+UPGRADE_STEPS = HERE / "upgrade.patch"
 
 # The name of each planted fault: a file, a text in it, what replaces the text, and how the trial has to fail.
 FAULTS = {
@@ -129,6 +130,19 @@ def copy(folder: Path, under: str) -> Path:
     return Path(shutil.copytree(folder, target, ignore=shutil.ignore_patterns(*built)))
 
 
+def upgraded_release() -> Path:
+    """Copies the last release's examples, applies the upgrade steps to them, and returns the folder that holds them."""
+    version = run(ROOT, ".ci/released").split()[-1]
+    source = Path(run(ROOT, ".ci/released", version).strip())
+    under = "released-shops"
+    shutil.rmtree(ROOT / "bin" / under, ignore_errors=True)
+    for procfile in source.glob("docs/examples/*/Procfile"):
+        copy(procfile.parent, under)
+    if UPGRADE_STEPS.exists():
+        run(ROOT, "git", "apply", "-p3", f"--directory=bin/{under}", UPGRADE_STEPS)
+    return ROOT / "bin" / under
+
+
 def find_planted(name: str) -> None:
     file, text, replacement, symptom = FAULTS[name]
     example, _, path = file.partition("/")
@@ -137,7 +151,7 @@ def find_planted(name: str) -> None:
     expect(f"{file} has {text}", text in source, True)
     (folder / path).write_text(source.replace(text, replacement))
     try:
-        run_trial(folder, install(folder), released=False)
+        run_trial(folder, install(folder))
     except Failure as failure:
         if not str(failure).startswith(symptom):
             raise
@@ -182,19 +196,15 @@ def chosen(examples: Path, names: list[str]) -> list[Path]:
     return [folder for name, folder in folders.items() if name in (names or folders)]
 
 
-def main(release: Path | None, faults: bool, only_lint: bool, names: list[str]) -> bool:
+def main(release: bool, faults: bool, only_lint: bool, names: list[str]) -> bool:
     if faults:
         return all_pass({f"finding {name}": partial(find_planted, name) for name in FAULTS})
-    folders = chosen(release / "docs/examples" if release else EXAMPLES, names)
-    if release:
-        folders = [copy(folder, "released-shops") for folder in folders]
+    folders = chosen(upgraded_release() if release else EXAMPLES, names)
     if not all_pass({f"{folder.name}: build": partial(install, folder) for folder in folders}):
         return False
     if only_lint:
         return passes("lint", partial(lint, folders))
-    checks: Checks = {
-        f"{folder.name}: trial": partial(run_trial, folder, install(folder), bool(release)) for folder in folders
-    }
+    checks: Checks = {f"{folder.name}: trial": partial(run_trial, folder, install(folder)) for folder in folders}
     if not release:
         checks["lint"] = partial(lint, folders)
         checks |= {f"{folder.name}: ../shop run": partial(try_as_a_reader, folder) for folder in folders[-1:]}
@@ -204,7 +214,7 @@ def main(release: Path | None, faults: bool, only_lint: bool, names: list[str]) 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(prog=".ci/shops")
-    parser.add_argument("--release", type=Path)
+    parser.add_argument("--release", action="store_true")
     parser.add_argument("--faults", action="store_true")
     parser.add_argument("--lint", action="store_true", dest="only_lint")
     parser.add_argument("names", nargs="*")

@@ -1,4 +1,4 @@
-module gates
+module typecheck
 
 go 1.26.0
 
