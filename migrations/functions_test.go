@@ -6,6 +6,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
+	"leat/migrations"
 	"leat/migrations/dbtest"
 )
 
@@ -118,4 +119,19 @@ func TestBrokenFunctionsChangeNothing(t *testing.T) {
 		require.ErrorContains(t, err, c.wrong, name)
 		require.Equal(t, "1", text(t, pool, "select leat.one()::text"), name)
 	}
+}
+
+func TestDigestIgnoresSubfolders(t *testing.T) {
+	t.Parallel()
+	digest := func(nameText ...string) string {
+		sum, err := migrations.Digest(sqlFiles(nameText...))
+		require.NoError(t, err)
+		return sum
+	}
+	flat := digest("a.sql", "one", "b.sql", "two")
+	require.Equal(t, flat, digest("z/a.sql", "one", "b.sql", "two", "testdata/c.sql", "three"))
+	require.NotEqual(t, flat, digest("z/a.sql", "changed", "b.sql", "two"))
+
+	_, err := migrations.Digest(sqlFiles("x/a.sql", "one", "y/a.sql", "two"))
+	require.EqualError(t, err, "the function files x/a.sql and y/a.sql have the same name")
 }

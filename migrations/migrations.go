@@ -35,7 +35,7 @@ func (r Result) CreateRoles() string {
 }
 
 // Run brings the database to the schema of this binary. It applies the numbered migrations,
-// and then the SQL functions of the given folders, which have *.sql files at their root.
+// and then the SQL functions of the given folders, whose *.sql files are at their root or one level below.
 // Several processes may call it at the same time.
 //
 // The role of the pool must own schema leat, or be allowed to create it. Another role can only

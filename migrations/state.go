@@ -6,6 +6,8 @@ import (
 	"encoding/hex"
 	"fmt"
 	"io/fs"
+	"maps"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -201,25 +203,52 @@ func readTarget(numbered fs.FS, folders []fs.FS) (t targetSchema, err error) {
 	return t, nil
 }
 
-// readFunctions reads the *.sql files at the root of each folder, in the order of the
-// folders and of the file names.
+// readFunctions reads the *.sql files of each folder and of its direct subfolders, in the order of the folders and of the
+// file names. A file's subfolder is no part of its name, so moving it changes neither that order nor the digest.
 func readFunctions(folders []fs.FS) ([]sqlFile, error) {
 	var out []sqlFile
 	for _, folder := range folders {
-		paths, err := fs.Glob(folder, "*.sql")
+		paths, err := functionPaths(folder)
 		if err != nil {
 			return nil, err
 		}
-		slices.Sort(paths)
-		for _, p := range paths {
-			text, err := fs.ReadFile(folder, p)
+		for _, name := range slices.Sorted(maps.Keys(paths)) {
+			text, err := fs.ReadFile(folder, paths[name])
 			if err != nil {
 				return nil, err
 			}
-			out = append(out, sqlFile{name: p, text: stateNameReplacer.Replace(string(text))})
+			out = append(out, sqlFile{name: name, text: stateNameReplacer.Replace(string(text))})
 		}
 	}
 	return out, nil
+}
+
+// functionPaths returns the paths of a folder's function files, by file name.
+func functionPaths(folder fs.FS) (map[string]string, error) {
+	paths := map[string]string{}
+	for _, pattern := range []string{"*.sql", "*/*.sql"} {
+		found, err := fs.Glob(folder, pattern)
+		if err != nil {
+			return nil, err
+		}
+		for _, p := range found {
+			subfolder, name := path.Split(p)
+			if subfolder == "testdata/" {
+				continue
+			}
+			if other, taken := paths[name]; taken {
+				return nil, fmt.Errorf("the function files %s and %s have the same name", other, p)
+			}
+			paths[name] = p
+		}
+	}
+	return paths, nil
+}
+
+// Digest identifies the schema that [Run] makes with these functions.
+func Digest(functions ...fs.FS) (string, error) {
+	target, err := readTarget(migrationFiles, functions)
+	return target.functionsDigest, err
 }
 
 func digestOfFunctions(version int64, functions []sqlFile) string {

@@ -2,7 +2,6 @@ package dbtest
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -122,11 +121,11 @@ func (e *environment) prepared(kind string, prepare func(context.Context, *pgxpo
 			return "", err
 		}
 	}
-	functions, err := checksum(e.sqlFunctionFiles)
+	digest, err := migrations.Digest(e.sqlFunctionFiles...)
 	if err != nil {
 		return "", err
 	}
-	dir = filepath.Join(parent, fmt.Sprintf("%s-%x", kind, functions[:8]))
+	dir = filepath.Join(parent, kind+"-"+digest[:16])
 	lock, err := os.Create(dir + ".lock")
 	if err != nil {
 		return "", err
@@ -162,25 +161,6 @@ func prepareServer(dir string, prepare func(context.Context, *pgxpool.Pool) erro
 	}
 	defer pool.Close()
 	return prepare(ctx, pool)
-}
-
-// checksum identifies the SQL files of folders, which may be embedded or on disk.
-func checksum(folders []fs.FS) ([]byte, error) {
-	hash := sha256.New()
-	for _, folder := range folders {
-		paths, err := fs.Glob(folder, "*.sql")
-		if err != nil {
-			return nil, err
-		}
-		for _, path := range paths {
-			text, err := fs.ReadFile(folder, path)
-			if err != nil {
-				return nil, err
-			}
-			hash.Write(text)
-		}
-	}
-	return hash.Sum(nil), nil
 }
 
 // copyData copies the data of a stopped server to the folder of a new one.
