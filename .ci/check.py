@@ -96,7 +96,7 @@ def definitions(file: str) -> dict[str, set[str]]:
 def running_sql(file: str) -> set[str]:
     """Returns the packages whose source calls what an SQL file defines, directly or through other functions.
 
-    >>> "commands/internal/deliver" in running_sql("projections/pick_fifo.sql")
+    >>> "commands/internal/deliver" in running_sql("projections/deliver/pick_fifo.sql")
     True
     >>> "commands/internal/deliver" in running_sql("replication/points.sql")
     False

@@ -205,7 +205,7 @@ func (p *erasurePage) lockAndErase(ctx context.Context, keys []keyErasureCandida
 	return p.applyEdits(ctx)
 }
 
-// keyErasureCandidate is a routing key that may have to be removed from its channel's state; see projections/erase_versions.sql.
+// keyErasureCandidate is a routing key that may have to be removed from its channel's state; see projections/streams/erase_versions.sql.
 type keyErasureCandidate struct {
 	erasure.Key
 	Selected bool `json:"selected"`

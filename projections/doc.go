@@ -3,7 +3,7 @@
 // circuits.
 //
 // Read docs/internals/queue-engine.md first. It explains runs, lanes, their states and the
-// idioms of the SQL, and follows one claim row by row.
+// idioms of the SQL, and follows one claim row by row. README.md lists the folders.
 //
 // # Guarantees
 //
@@ -83,21 +83,4 @@
 // lacks the messages that had left their queues by then, so it is complete only from the last log.dropped event on
 // (known_from). For earlier moments, queries fall back to the checkpoint, or fail with events_gone. So they do after a
 // gap in the log, up to the restore that has skipped it (leat_core.gaps).
-//
-// # Files
-//
-//   - publishing: write*.sql, routes.sql, dedup.sql, limits.sql, evict.sql, sizes.sql, place.sql
-//   - delivery: claim*.sql, pick_*.sql, floors.sql, count.sql, leases.sql
-//   - settlement and other changes: settle.sql, runs.sql, lanes.sql, alter_message.sql, sweep.sql, erase.sql, cancel.sql, mixed_runs.sql
-//   - failures: fail.sql, retry_now.sql, processing_timeout.sql, copy_dead.sql, cycles.sql, forwards.sql
-//   - sending back: dead_letters.sql, return.sql, send_back.sql, room.sql
-//   - circuits: circuit_states.sql, circuits.sql, close_circuit.sql, key_order.sql, probes.sql, kept_times.sql, infer_circuits.sql
-//   - RabbitMQ's rules for TTLs and length limits: amqp.sql
-//   - versioned streams: versions.sql, key_page.sql, spent_versions.sql, erase_versions.sql
-//   - replication points: points.sql, point_outcomes.sql, point_gaps.sql
-//   - channels, links and other declarations: catalog*.sql, channel_settings.sql, policy_impact.sql, schedules.sql
-//   - the same state from the log: fold.sql, rebuild*.sql, dedup_rebuild.sql, lanes_verify.sql, streams.sql, sample.sql, snapshots*.sql,
-//     lost_versions.sql
-//   - what retention must keep: retention.sql, compaction.sql
-//   - statistics and summaries after retention: statistics.sql, prune.sql
 package projections

@@ -4,5 +4,5 @@ import "embed"
 
 // SQL holds the functions of the queue views; the migrator creates them.
 //
-//go:embed *.sql
+//go:embed */*.sql
 var SQL embed.FS

@@ -6,7 +6,7 @@ import (
 )
 
 // Basis is the fingerprint of a key's history in a versioned stream. It shows whether a state that was derived from that
-// history is still valid. Applications treat its text as opaque; projections/key_page.sql describes the elements.
+// history is still valid. Applications treat its text as opaque; projections/streams/key_page.sql describes the elements.
 type Basis []int64
 
 const basisLength = 4

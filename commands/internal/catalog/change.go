@@ -2,7 +2,7 @@
 // and tokens.
 //
 // Every change is validated here, decided under its locks by leat_core.change_catalog, and written
-// by the projection in projections/catalog.sql.
+// by the projection in projections/catalog/catalog.sql.
 package catalog
 
 import (

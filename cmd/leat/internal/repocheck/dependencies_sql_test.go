@@ -43,7 +43,7 @@ var sqlExceptions = []string{
 	"commands/internal/points/points.go declare_point",
 	"commands/internal/points/points.go delete_point",
 	// SQL readers and retention advance a replication point past messages that its filter excludes.
-	"projections/points.sql commit_points",
+	"projections/streams/points.sql commit_points",
 }
 
 var (
