@@ -28,7 +28,7 @@ $$;
 
 -- Trims each stream that has lost messages in a gap of the log: the stream then begins after the gap, and after its last
 -- copy of a message in the gap, which has no payload. Otherwise its readers would miss these messages without an error,
--- or never get past them. The keys of a versioned stream keep their earlier messages (projections/lost_versions.sql).
+-- or never get past them. The keys of a versioned stream keep their earlier messages (projections/rebuild/lost_versions.sql).
 --
 -- Returns the gaps as text, or '' if there are none. It does nothing else if the caller has seen these gaps already.
 create function leat_core.trim_gaps(seen text default '') returns text

@@ -1,4 +1,4 @@
--- Reading versioned streams. projections/versions.sql writes their index.
+-- Reading versioned streams. projections/streams/versions.sql writes their index.
 
 -- Returns the versioned stream of this name.
 create function leat_core.versioned_stream(stream text, out channel leat.channels)
