@@ -8,21 +8,6 @@ import (
 
 // Secret is a random credential: an API token or a session cookie. Reveal returns its value; printing it shows only its
 // ID.
-//
-// Fields:
-//
-//	ID string
-//
-// Methods:
-//
-//	// GoString returns the ID, so that debug formatting does not reveal the secret.
-//	GoString() string
-//
-//	// Reveal returns the secret's value, for the one response that shows it.
-//	Reveal() string
-//
-//	// String returns the ID, so that the secret is never logged by accident.
-//	String() string
 type Secret = access.Secret
 
 // NewSecret makes a secret with 32 random bytes.

@@ -11,17 +11,6 @@ import (
 )
 
 // ConfigureRequest says what to do with a configuration.
-//
-// Fields:
-//
-//	Reader Reader
-//	Actor  string
-//	File   *spec.Configuration // nil: the configuration that was applied last
-//	Apply  bool                // false: only plan
-//	Once   bool                // if the file was applied before, plan it but do not apply it again
-//	Users  bool                // the caller may change users and virtual hosts
-//	Prune  bool                // delete what earlier configurations declared and this one does not list
-//	Force  bool                // proceed even if messages are lost
 type ConfigureRequest = configure.Request
 
 // Configure plans a configuration, or applies it atomically. With req.Once, a file that a later one has superseded is

@@ -9,32 +9,13 @@ import (
 
 // SettleRequest names deliveries of one Queue by their Receipts, which are the texts of Delivery.Receipt. Its Actor
 // names the consumer in the log, and may be empty.
-//
-// Fields:
-//
-//	Queue    string
-//	Actor    string // name of the consumer, for the log; "" when not known
-//	Receipts []string
 type SettleRequest = deliver.SettleRequest
 
 // SettleResult counts each receipt as Settled or AlreadySettled, or lists it in Failed. The events of the request are
 // at or below its Position.
-//
-// Fields:
-//
-//	Settled        int
-//	AlreadySettled int // settled before in the same way, or named twice in this request
-//	Failed         []FailedReceipt
-//	Position       eventstore.Position // upper bound on the positions of the request's events
 type SettleResult = deliver.SettleResult
 
 // FailedReceipt is a Receipt that changed nothing, with an error's Code and Message.
-//
-// Fields:
-//
-//	Receipt string
-//	Code    eventstore.Code // LeaseLost, AlreadySettled or ReceiptUnknown
-//	Message string
 type FailedReceipt = deliver.FailedReceipt
 
 // Ack settles messages as done, and returns after the commit. It is idempotent. Concurrent acks share transactions.
@@ -47,18 +28,6 @@ func (b Broker) Ack(ctx context.Context, req SettleRequest) (SettleResult, error
 }
 
 // NackRequest is a SettleRequest with an Action and a Reason.
-//
-// Fields:
-//
-//	SettleRequest
-//	Action     string         // default RetryAction
-//	Delay      *time.Duration // retry delay; overrides the policy's backoff
-//	Reason     string         // stored in the log and the dead letter, truncated to 1,024 bytes
-//	ErrorClass string         // a class in the queue's NonRetryable list dead-letters the message at once
-//	Stack      string         // stack trace and chain of causes, of which the log keeps 8 KiB
-//	// Requeue is for AMQP: "failed" or "returned", as in RabbitMQ's x-delayed-retry-type. If the queue delays such
-//	// retries, that overrides Delay.
-//	Requeue string
 type NackRequest = deliver.NackRequest
 
 // Actions of a nack.
@@ -92,11 +61,6 @@ func (b Broker) Snooze(ctx context.Context, req SettleRequest, delay time.Durati
 
 // ExtendRequest asks to extend the leases of delivered messages. It has the fields of a SettleRequest, plus the new
 // Lease duration.
-//
-// Fields:
-//
-//	SettleRequest
-//	Lease time.Duration // counted from now; 0: the queue's lease
 type ExtendRequest = deliver.ExtendRequest
 
 // Extend makes leases end req.Lease from now, and returns that time, which may be earlier than the old end. Lease is

@@ -27,14 +27,6 @@ func (q *Queries) ErrorQueues(ctx context.Context, queues []string) (names []str
 }
 
 // ErrorQueue is a queue in which messages wait that have failed in other queues, and that those have not kept.
-//
-// Fields:
-//
-//	Name     string
-//	Messages int64 // all its ready and delayed messages
-//	// These are empty unless a consumer has failed some of the messages. An expiry may be the end of a delay after all.
-//	FailedIn []string // the queues in which consumers have failed them
-//	Fix      string   // a command that returns such messages, and no others
 type ErrorQueue = forwarding.ErrorQueue
 
 const errorQueueSizesSQL = `-- queries.errorQueueSizes

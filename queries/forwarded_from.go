@@ -14,16 +14,6 @@ import (
 )
 
 // Forwarding describes the dead letter of which a message is the forwarded copy.
-//
-// Fields:
-//
-//	Channel    string               // the queue in which it died
-//	MessageID  eventstore.MessageID // its ID in that queue
-//	Reason     string
-//	Detail     string // reason that the last consumer gave
-//	ErrorClass string // error class that the last consumer gave
-//	DiedAt     time.Time
-//	Outcome    string // ForwardFailed, ForwardRetrying or ForwardDelayed; "" once the copy has left its queue
 type Forwarding = record.Forwarding
 
 const forwardingsSQL = `-- queries.forwardings

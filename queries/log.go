@@ -91,77 +91,17 @@ func (q *Queries) PlanErasure(ctx context.Context, selection archive.Selection) 
 }
 
 // Event is an event of the log with the name of its channel.
-//
-// Fields:
-//
-//	eventstore.Event
-//	Channel string // "" if the event belongs to no channel
 type Event = record.Event
 
 // ChannelName is the name of a channel, which may be deleted.
-//
-// Fields:
-//
-//	ID   eventstore.ChannelID
-//	Name string
 type ChannelName = history.ChannelName
 
 // Moment is a position in the log, with its time. A query as of a moment returns what the same query would have
 // returned then. Messages that were due count as ready. A lease that had expired, but was not yet swept, still exists.
-//
-// Fields:
-//
-//	Position eventstore.Position // all events up to it had happened; 0 is before the first event
-//	At       time.Time
 type Moment = history.Moment
 
 // EventsFilter selects events of the log. Events must match all fields that are set.
-//
-// Fields:
-//
-//	From, To     eventstore.Position // inclusive
-//	Since, Until time.Time           // Since inclusive, Until exclusive
-//	Channel      string              // includes deleted channels that had the name
-//	Kinds        []eventstore.Kind
-//	MessageID    eventstore.MessageID
-//	Actor        string  // a client, or a user with all its clients
-//	RoutingKey   *string // selects events whose own routing key equals this; nil does not filter
-//	DedupID      string  // matches message.published events only
-//	Kept         bool    // also read the individual events that retention kept from the dropped part of the log
-//	AcrossGaps   bool    // read on where positions are missing from the log, instead of failing with EventsGone
-//	Backwards    bool    // from the last event to the first
-//	Follow       bool    // do not wait for open transactions: a reader that tails the log gets their events later
-//	Cursor       string  // from an earlier page in the same order
-//	Limit        int     // for a page 1 to MaxLimit, 0 is DefaultLimit; for ReadLog 0 is no limit
-//	WithoutPayload bool
-//	// WithArchive continues into the archive (see ContinueInto) if the filter names a time, position or message that
-//	// only the archive has. OnOmitted, if set, is then told what is left out all the same, before the first event is read.
-//	WithArchive bool
-//	OnOmitted   func(spec.Omission) `json:"-"`
 type EventsFilter = history.EventsFilter
 
 // LogReader reads the log in order, or in reverse order, piece by piece.
-//
-// Methods:
-//
-//	// Complete reports whether no more events can match, even if the log grows.
-//	Complete() bool
-//
-//	// Done reports whether everything was read, up to the end of the log when ReadLog was called,
-//	// or up to the limit.
-//	Done() bool
-//
-//	// Extend moves the end of the reader's range to a newer settled position, up to which no transaction can still add
-//	// events.
-//	Extend(ctx context.Context, settled eventstore.Position) error
-//
-//	// Next reads the next events, and calls visit for each. An event is valid until visit
-//	// returns. There may be no event, because each call reads only a bounded part of the log.
-//	Next(ctx context.Context, visit func(*record.Event)) error
-//
-//	// ReadAheadBytes returns the memory of the events that the reader has taken from the archive, and Next has yet to return.
-//	ReadAheadBytes() (bytes int)
-//
-//	// Settled returns the upper bound of the reader's range of log positions, which Extend can raise.
-//	Settled() eventstore.Position
 type LogReader = history.LogReader

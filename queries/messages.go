@@ -43,38 +43,6 @@ const (
 )
 
 // Message is a message as its queue, or the log, has it.
-//
-// Fields:
-//
-//	ID          eventstore.MessageID
-//	OriginID    eventstore.MessageID
-//	Channel     string
-//	RoutingKey  string
-//	Priority    int
-//	Offset      *eventstore.Offset // set only in a stream
-//	State       State
-//	Attempts    int // deliveries that count as attempts
-//	PublishedAt time.Time
-//	DueAt       *time.Time // delayed, or dead behind a circuit: earliest time of the next delivery
-//	ExpiresAt   *time.Time
-//	Delivery    eventstore.Position // in flight: the current delivery
-//	LeaseUntil  *time.Time          // in flight: end of the lease
-//	Owner       string              // in flight: name of the consumer
-//	Reason      string              // dead: why the message died
-//	Detail      string              // dead: reason that the last consumer gave
-//	ErrorClass  string              // dead: error class that the last consumer gave
-//	DiedAt      *time.Time          // dead: time of death
-//	DeadKind    string              // dead, in a FIFO queue: failed, held or skipped; "" in the past and in a search
-//	Payload     []byte
-//	PayloadSize int    // full size of the payload if Payload is truncated; otherwise 0
-//	Excerpt     string // the matching part of the payload or metadata; set only by Find
-//	ContentType string
-//	Headers     json.RawMessage
-//	CausedBy    []eventstore.MessageID // a copy has the causes of its origin
-//	Cancelled   bool                   // purged: it was cancelled, by ID or by routing key
-//	ForwardedFrom *Forwarding // nil in the past and in a search
-//	End     *Event  // the event with which it ended; set only by Find, with Full or Ended
-//	History []Event // set only by Find, with Full
 type Message = record.Message
 
 // WholePayload reads payloads of any size.

@@ -16,16 +16,6 @@ import (
 )
 
 // RevisionsFilter selects changes of the catalog. A zero field does not restrict the selection.
-//
-// Fields:
-//
-//	Channel string   // every channel that had this name, with its links, relays, mirrors, schedules and points
-//	Kinds   []string // values of spec.Revision.Kind
-//	Actor   string   // a user or client; a user includes its clients
-//	Until   *history.Moment
-//	Cursor  string // from an earlier page
-//	Limit   int    // up to MaxLimit; default DefaultLimit
-//	Since, Before time.Time // a period, which continues into the archive; Since is inclusive
 type RevisionsFilter = revisions.Filter
 
 // Revisions returns who changed what in the catalog, newest first.

@@ -89,68 +89,18 @@ const (
 )
 
 // History is a page of the events of a message.
-//
-// Fields:
-//
-//	OriginID eventstore.MessageID
-//	Events   []record.Event
-//	Missing  [][2]eventstore.Position // the gaps of the log since the message was created
-//	Omitted  []spec.Omission          // says so if the archive could not be read
 type History = trace.History
 
 // HistoryFilter selects a page of a history.
-//
-// Fields:
-//
-//	Cursor string // from an earlier page
-//	Limit  int    // 1 to MaxLimit; 0 is DefaultLimit
 type HistoryFilter = trace.HistoryFilter
 
 // Lineage is a family of messages: a published message, its copies and corrections, and theirs.
-//
-// Fields:
-//
-//	MessageID eventstore.MessageID // the message that was asked for
-//	OriginID  eventstore.MessageID
-//	Members   []Member // each after its parent; copies are in the order of their ids
-//	Truncated bool     // parts were left out; members have the cursors to read them
-//	// PointFailures lists the replication points that are retrying a member, have parked it, or have stopped at or before
-//	// it. It is filled only if the filter asks for it.
-//	PointFailures []FlowStep
-//	ForeignCauses *domain.ForeignCauses    // of the origin
-//	Missing       [][2]eventstore.Position // the gaps of the log since the origin, whose events and copies are lost
-//	Omitted       []spec.Omission          // says so if retention may have dropped relatives or events
 type Lineage = trace.Lineage
 
 // Member is one message in a lineage: the original, a copy or a correction.
-//
-// Fields:
-//
-//	ID         eventstore.MessageID
-//	OriginID   eventstore.MessageID // the original message that stores the payload; a correction stores its own
-//	ParentID   eventstore.MessageID // 0 for the origin
-//	Depth      int                  // 0 for the origin
-//	Cause      string               // why it was created: link, dead_letter, redrive, republish or correction
-//	Channel    string
-//	RoutingKey string
-//	State      record.State   // "" if events were left out
-//	Events     []record.Event // without the ids of other messages, and without content
-//	NextEvents string         // if Events is truncated, the cursor to pass to History for the rest
-//	NextCopies string         // if copies were omitted, the cursor to pass to Lineage for the rest
-//	Forwarded *Forwarded // set if its queue has moved it to its dead-letter target
-//	Returned  *Returned  // set if a return has removed it from an error queue, or has created it
-//	// SideCopy says that it is, or descends from, a dead-letter copy in which the failed message does not live on: one that
-//	// was not returned, and is neither in a retry loop nor from a delay queue.
-//	SideCopy bool
 type Member = trace.Member
 
 // LineageFilter selects a part of a family.
-//
-// Fields:
-//
-//	Cursor string // the message's NextCopies from an earlier result, to list more of its copies
-//	Limit  int    // 1 to MaxLimit; 0 is DefaultLimit; members between the origin and the message do not count
-//	PointFailures bool // fill Lineage.PointFailures
 type LineageFilter = trace.LineageFilter
 
 // Scopes of a flow. Each includes the message itself.
@@ -165,50 +115,14 @@ const (
 func FlowScopes() []string { return trace.FlowScopes() }
 
 // FlowFilter selects a page of a flow.
-//
-// Fields:
-//
-//	Scope  string // "" is FlowAll
-//	Cursor string // Next of the previous page
-//	Limit  int    // 1 to MaxLimit; 0 is DefaultLimit
-//	// Allow gets the channel of the message before anything else is read. Its error ends the query. nil allows all.
-//	Allow func(channel string) error
-//	// Visible selects the channels whose messages are returned. Messages in other channels are still traversed. nil
-//	// selects all.
-//	Visible func(channel string) bool
 type FlowFilter = trace.FlowFilter
 
 // Flow is a page of the messages that are connected to a message by causes and copies. Pages go outward: first the message, then
 // its ancestors, its descendants, and the other descendants of its ancestors, each from near to far.
-//
-// Fields:
-//
-//	Messages  []FlowMessage // sorted by ID, so causes precede their effects within the page
-//	Next      string        // cursor of the next page; "" on the last one
-//	Truncated bool          // the flow may have messages that no page includes
-//	Behind    string        // why the newest effects are missing: "transaction", "projection" or ""
-//	Missing [][2]eventstore.Position // the gaps of the log since the oldest message that the page shows or names
-//	Omitted []spec.Omission          // says so if retention may have dropped messages of the flow
 type Flow = trace.Flow
 
 // FlowMessage is one message in a Flow, the graph of causes and copies. The embedded Member's Depth, NextCopies and
 // SideCopy are not set.
-//
-// Fields:
-//
-//	Member
-//	CausedBy    []eventstore.MessageID // set for a published message; a copy has a parent instead
-//	Attempts    int
-//	PublishedAt time.Time  // for a copy, when it was copied
-//	DeliveredAt *time.Time // time of the first delivery
-//	SettledAt   *time.Time // when it left its queue, or died
-//	Reason      string     // why it was dead-lettered, if it was
-//	Cancelled   bool       // it was purged by a cancellation
-//	Publisher string // the client that has published it, or made the copy
-//	Type      string // its header type, ce-type or amqp-type
-//	Preview   string // the start of its payload, if that is text
-//	Erased    bool
-//	ForeignCauses *domain.ForeignCauses // set for a published message, like CausedBy
 type FlowMessage = trace.FlowMessage
 
 // Statuses of a FlowStep.
@@ -219,31 +133,9 @@ const (
 )
 
 // FlowProgress says what is left of the work that a message has set off.
-//
-// Fields:
-//
-//	Steps []FlowStep
-//	// Unconfirmed says that the message may have more descendants, which a later call will find.
-//	Unconfirmed bool
-//	// TooLarge means that the descendants exceed the size limits of a flow.
-//	TooLarge bool
 type FlowProgress = trace.FlowProgress
 
 // FlowStep is a message that its queue, or a replication point of its stream, has not finished.
-//
-// Fields:
-//
-//	ID      eventstore.MessageID
-//	Channel string
-//	Point   string
-//	Status  string
-//	State   record.State // of the message in its queue; "" for a point
-//	Error   string       // why the message or its last attempt failed, or why the replication point is paused
-//	Forwarded *Forwarded // set if it has failed, and its queue has moved it to an error queue
-//	// These say what keeps a ready message from its consumers.
-//	Behind      eventstore.MessageID // an earlier message of its FIFO key that is delayed or in flight
-//	BehindUntil *time.Time           // when that message is due; nil if it is in flight
-//	Paused      string               // why the queue is paused
 type FlowStep = trace.FlowStep
 
 // What it means that a queue has moved a dead letter to its dead-letter target.
@@ -255,20 +147,7 @@ const (
 )
 
 // Forwarded describes a dead letter that its queue has moved to its dead-letter target, instead of keeping it.
-//
-// Fields:
-//
-//	Outcome string   // ForwardFailed, ForwardReturned, ForwardRetrying or ForwardDelayed
-//	Reason  string   // why it was dead-lettered
-//	Error   string   // the error class and text that its last consumer gave
-//	To      []string // the queues and streams that got a copy, sorted
 type Forwarded = trace.Forwarded
 
 // Returned describes an operator's return of a message from an error queue, to the queue in which it had failed or to a named one.
-//
-// Fields:
-//
-//	By       string
-//	At       time.Time
-//	From, To string
 type Returned = trace.Returned

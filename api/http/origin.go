@@ -90,14 +90,6 @@ func (s *server) checkOrigin(r *http.Request) error {
 
 // Origins are the origins of pages that may read streams and consume queues,
 // besides those of the broker's own host.
-//
-// Methods:
-//
-//	// Allow reports whether the request comes from a non-browser client, a same-origin page or an allowed origin.
-//	Allow(r *http.Request) bool
-//
-//	// Match reports whether a pattern allows the origin.
-//	Match(origin string) bool
 type Origins = origin.Origins
 
 // ParseOrigins reads patterns such as https://shop.example, http://localhost:*

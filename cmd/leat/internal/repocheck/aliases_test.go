@@ -23,39 +23,34 @@ var aliasDeclaration = regexp.MustCompile(`(?m)^(?://\n// (?:Fields|Methods):\n(
 // aliasGroup matches a group of type declarations.
 var aliasGroup = regexp.MustCompile(`(?ms)^type \(\n.*?^\)$`)
 
-// go doc does not follow an alias, and users cannot import an internal package. So in each public package, the comment
-// of an alias of an internal type lists the type's fields and methods, with their comments. So do the aliases in package
-// api of the types in spec and wire, which applications know only by those aliases.
+// go doc does not follow an alias, and applications know the types in spec and wire only by their aliases in package api.
+// So the comment of such an alias lists the type's fields and methods, with their comments.
 // To rewrite the lists: go test ./cmd/leat/internal/repocheck -run TestAliases -update.
 func TestAliasesListTheirMembers(t *testing.T) {
 	t.Parallel()
 	listed := 0
-	for _, p := range listPackages(t) {
-		if strings.Contains(p.ImportPath, "/internal/") {
-			continue
-		}
-		folder := filepath.Join("../../../..", strings.TrimPrefix(p.ImportPath, p.Module.Path))
-		for _, path := range sourcesIn(t, folder) {
-			listed += checkAliases(t, path, p.Module.Path)
-		}
+	for _, path := range sourcesIn(t, "../../../../api") {
+		listed += checkAliases(t, path)
 	}
 	require.NotZero(t, listed)
 }
 
-// checkAliases checks or updates one file, and returns the number of its aliases of internal types.
-func checkAliases(t *testing.T, path, module string) (listed int) {
+// behindAPI has the folders of the packages whose types are listed.
+var behindAPI = map[string]string{"spec": "../../../../eventstore/spec", "wire": "../../../../eventstore/wire"}
+
+// checkAliases checks or updates one file, and returns the number of its lists.
+func checkAliases(t *testing.T, path string) (listed int) {
 	t.Helper()
 	text, err := os.ReadFile(path)
 	require.NoError(t, err)
-	internal := internalImports(t, path, module)
 	for _, group := range aliasGroup.FindAllString(string(text), -1) {
-		for name := range internal {
-			require.NotContains(t, group, "= "+name+".", "%s: declare each alias of an internal type alone, so that it can list its members", path)
+		for name := range behindAPI {
+			require.NotContains(t, group, "= "+name+".", "%s: declare each such alias alone, so that it can list its members", path)
 		}
 	}
 	fresh := aliasDeclaration.ReplaceAllStringFunc(string(text), func(alias string) string {
 		parts := aliasDeclaration.FindStringSubmatch(alias)
-		folder, ok := internal[parts[2]]
+		folder, ok := behindAPI[parts[2]]
 		if !ok {
 			return alias // a type of a public package, which has its own documentation
 		}
@@ -68,28 +63,6 @@ func checkAliases(t *testing.T, path, module string) (listed int) {
 	}
 	require.Equal(t, fresh, string(text), "%s is outdated: go test ./cmd/leat/internal/repocheck -run TestAliases -update", path)
 	return listed
-}
-
-// internalImports returns the folders of the internal packages that a file imports, by their names in that file. For
-// package api, spec and wire count as internal.
-func internalImports(t *testing.T, path, module string) map[string]string {
-	t.Helper()
-	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ImportsOnly)
-	require.NoError(t, err)
-	folders := map[string]string{}
-	for _, imported := range file.Imports {
-		folder, ours := strings.CutPrefix(strings.Trim(imported.Path.Value, `"`), module+"/")
-		isBehindAPI := file.Name.Name == "api" && (folder == "eventstore/spec" || folder == "eventstore/wire")
-		if !ours || !strings.Contains(folder, "/internal/") && !isBehindAPI {
-			continue
-		}
-		name := filepath.Base(folder)
-		if imported.Name != nil {
-			name = imported.Name.Name
-		}
-		folders[name] = filepath.Join("../../../..", folder)
-	}
-	return folders
 }
 
 // sourcesIn lists the Go files of a package, without its tests.
