@@ -77,11 +77,28 @@ func TestText(t *testing.T) {
 	for file, want := range map[string]string{
 		"\ufeffé": "é", "\xff\xfe\xe9\x00": "é", "\xfe\xff\x00\xe9": "é", "a": "a",
 		"\xfe\xff\xd8\x3d\xdd\x11": "🔑", "\xff\xfe": "", "": "", "caf\xe9": "caf\xe9", "\ufeffcaf\xe9": "caf\xe9",
+		"\xff\xd8\xff": "\xff\xd8\xff", "\ufeff\ufffd\xe9": "\ufffd\xe9", "\xff\xfe\xfd\xff": "\ufffd",
+		"\xfe\xff" + strings.Repeat("\xff\xfd\xd8\x3d\xdd\x11", 2000): strings.Repeat("\ufffd🔑", 2000),
 	} {
 		require.Equal(t, want, string(literal.Text([]byte(file))))
 		streamed, err := io.ReadAll(literal.TextReader(strings.NewReader(file)))
 		require.NoError(t, err)
 		require.Equal(t, want, string(streamed))
+	}
+}
+
+func TestDamagedTextIsNotRepaired(t *testing.T) {
+	t.Parallel()
+	for name, file := range map[string]string{
+		"half a code unit":             "\xff\xfea\x00b",
+		"a high surrogate at the end":  "\xff\xfea\x00\x3d\xd8",
+		"a high surrogate in the text": "\xfe\xff\x00a\xd8\x3d\x00b",
+		"a low surrogate and U+FFFD":   "\xff\xfea\x00\x11\xdd\xfd\xff",
+	} {
+		require.Equal(t, file, string(literal.Text([]byte(file))), name)
+		before, err := io.ReadAll(literal.TextReader(strings.NewReader(file)))
+		require.EqualError(t, err, "the UTF-16 text has half a character", name)
+		require.Equal(t, "a", string(before), name)
 	}
 }
 
