@@ -5,76 +5,38 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"regexp"
-	"slices"
+	"io"
 	"strings"
 	"unicode"
 	"unicode/utf8"
-)
 
-// expectedInputByError maps substrings of the JSON parser's errors to a description of the input that was expected. The first
-// match wins.
-var expectedInputByError = [][2]string{
-	{"beginning of value", "a value"},
-	{"object key string", "a name in double quotes"},
-	{"key:value pair", "a comma or }"},
-	{"after object key", "a colon"},
-	{"array element", "a comma or ]"},
-	{"top-level value", "nothing more"},
-	{"escape", `an escape such as \n, \\ or \u00fc`},
-	{"in string", `a closing quote, or an escape such as \n`},
-	{"numeric literal", "a digit"},
-	{"in literal", "true, false, null, or text in double quotes"},
-}
+	jsonv2 "github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+)
 
 // JSONFault returns the line and a description of the first JSON syntax error in data. For valid JSON, fault is "".
 func JSONFault(data []byte) (line int, fault string) {
-	// The appended space distinguishes an invalid last character from truncated input.
-	padded := append(slices.Clip(data), ' ')
-	e, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(padded, new(json.RawMessage)))
-	if !ok {
-		return 0, ""
-	}
-	before := validPrefix(padded[:e.Offset], e)
+	err := jsonv2.Unmarshal(data, new(jsontext.Value), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+	e, ok := errors.AsType[*jsontext.SyntacticError](err)
 	switch {
+	case !ok:
+		return 0, ""
 	case len(bytes.TrimSpace(data)) == 0:
 		return 1, "it is empty"
-	case len(before) >= len(data):
+	case errors.Is(e, io.ErrUnexpectedEOF):
 		return 1 + bytes.Count(bytes.TrimRight(data, " \t\r\n"), []byte("\n")), "it ends too early"
 	}
+	before, rest := data[:e.ByteOffset], data[e.ByteOffset:]
 	line, column := 1+bytes.Count(before, []byte("\n")), 1+utf8.RuneCount(before[bytes.LastIndexByte(before, '\n')+1:])
-	found, _ := utf8.DecodeRune(data[len(before):])
+	found, _ := utf8.DecodeRune(rest)
 	if (found == '}' || found == ']') && bytes.HasSuffix(bytes.TrimSpace(before), []byte(",")) {
 		return line, fmt.Sprintf("remove the comma before the %c in column %d", found, column)
 	}
-	if strings.Contains(e.Error(), "max depth") {
-		return line, fmt.Sprintf("it is nested too deeply in column %d", column)
-	}
-	inString := strings.Contains(e.Error(), "in string") && !strings.Contains(e.Error(), "escape")
-	if cause := pastedCause(found, data[len(before):], inString); cause != "" {
+	if cause := pastedCause(found, rest, strings.Contains(e.Err.Error(), "in string")); cause != "" {
 		return line, fmt.Sprintf("column %d has %s", column, cause)
 	}
-	fault = fmt.Sprintf("unexpected %q in column %d", string(found), column)
-	for _, x := range expectedInputByError {
-		if strings.Contains(e.Error(), x[0]) {
-			return line, fault + "; expected " + x[1]
-		}
-	}
-	return line, fault
+	return line, fmt.Sprintf("%v, in column %d", e.Err, column)
 }
-
-// validPrefix returns the text before the first wrong character. read is the input up to the error's offset, which Go 1.26
-// puts after that character's first byte. Go 1.27 puts it after the whole character, or the whole escape sequence.
-func validPrefix(read []byte, e *json.SyntaxError) []byte {
-	if strings.Contains(e.Error(), "escape") {
-		return beforeWrongEscape.Find(read)
-	}
-	_, size := utf8.DecodeLastRune(read)
-	return read[:len(read)-size]
-}
-
-// beforeWrongEscape matches text with valid escape sequences, followed by the valid beginning of another one.
-var beforeWrongEscape = regexp.MustCompile(`^(?:[^\\]|\\["\\/bfnrt]|\\u[[:xdigit:]]{4})*\\(?:u[[:xdigit:]]*)?`)
 
 // pastedCause explains an unexpected character that comes with text from a document or a chat. rest begins with it.
 func pastedCause(found rune, rest []byte, inString bool) string {

@@ -148,7 +148,7 @@ func TestNestedListsAreLimitedTogether(t *testing.T) {
 func TestNotJSONSaysWhereAndWhat(t *testing.T) {
 	t.Parallel()
 	for body, want := range map[string]string{
-		"{\"payload\" 1}\n":    `This is not JSON: unexpected "1" in column 12; expected a colon.`,
+		"{\"payload\" 1}\n":    `This is not JSON: invalid character '1' after object name (expecting ':'), in column 12.`,
 		"{\n\"payload\":[1,]}": "This is not JSON (line 2): remove the comma before the ] in column 14.",
 	} {
 		fault, ok := errors.AsType[*eventstore.Error](strict.Decode([]byte(body), new(api.Message)))
