@@ -1,7 +1,6 @@
 package rabbitmq
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -12,6 +11,7 @@ import (
 
 	"leat/commands/internal/catalog"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 	"leat/eventstore/spec"
 )
 
@@ -61,7 +61,7 @@ func Convert(data []byte) (spec.Configuration, []string, error) {
 // into that virtual host. Otherwise an export of a single virtual host is imported into the host that it names.
 func Import(data []byte, vhost string, current spec.Configuration) (spec.Configuration, []string, error) {
 	c := converter{vhostOverride: vhost, current: current, channelNameHolders: Holders{}, seenLinks: map[string]bool{}, objectsByWarning: map[string][]string{}}
-	if err := json.Unmarshal(bytes.TrimPrefix(data, []byte("\uFEFF")), &c.file); err != nil {
+	if err := json.Unmarshal(literal.Text(data), &c.file); err != nil {
 		if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 			err = fmt.Errorf("%s must not be a JSON %s", cmp.Or(strings.TrimPrefix(strings.TrimPrefix(wrong.Field, "Definitions."), "single."), "the file"), wrong.Value)
 		}

@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"leat/eventstore/literal"
 )
 
 var (
@@ -29,7 +31,7 @@ func normalize(url string) (string, error) {
 	url = strings.TrimSpace(url)
 	if path, inFile := strings.CutPrefix(url, "file:"); inFile {
 		text, err := os.ReadFile(path)
-		if url = strings.TrimSpace(strings.TrimPrefix(string(text), "\ufeff")); err != nil || url == "" {
+		if url = strings.TrimSpace(string(literal.Text(text))); err != nil || url == "" {
 			return "", cmp.Or(err, errors.New(path+" is empty")) // an empty string would mean the default server
 		}
 	}

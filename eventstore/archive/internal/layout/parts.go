@@ -15,6 +15,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/literal"
 )
 
 const (
@@ -74,7 +75,7 @@ func (m *Manifest) Refresh(dir storage.Store) (Manifest, error) {
 
 func (m *Manifest) parse(dir storage.Store, text []byte) (Manifest, error) {
 	stored := storedManifest{Manifest: Manifest{Format: manifestFormat, Files: []File{}}}
-	if err := json.Unmarshal(bytes.TrimPrefix(text, []byte("\ufeff")), &stored); err != nil {
+	if err := json.Unmarshal(literal.Text(text), &stored); err != nil {
 		return Manifest{}, fmt.Errorf("read %s: %w", dir.Path(ManifestName), err)
 	}
 	next := stored.Manifest
