@@ -154,7 +154,6 @@ func newNDJSONReader(from io.Reader) (_ *ndjsonReader, err error) {
 type ndjsonReader struct {
 	decompressor *zstd.Decoder
 	lines        *bufio.Scanner
-	decoder      lineDecoder
 	eventsRead   int64
 	skip         func(line []byte) bool // may be nil
 }
@@ -172,8 +171,8 @@ func (r *ndjsonReader) Next() (*wire.Event, error) {
 	for r.lines.Scan() {
 		r.eventsRead++
 		if r.skip == nil || !r.skip(r.lines.Bytes()) {
-			e, err := r.decoder.decode(r.lines.Bytes())
-			if err != nil {
+			e := &wire.Event{}
+			if err := json.Unmarshal(r.lines.Bytes(), e, AnyPayload); err != nil {
 				return nil, fmt.Errorf("read an event: %w", cmp.Or(r.lines.Err(), err)) // a failed read also yields its incomplete last line
 			}
 			return e, nil
