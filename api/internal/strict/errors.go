@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/agnivade/levenshtein"
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
@@ -133,7 +134,7 @@ func suggestFields(name string, t reflect.Type) string {
 			continue
 		}
 		names = append(names, known)
-		if d := editDistance(strings.ToLower(name), strings.ToLower(known)); d <= least {
+		if d := levenshtein.ComputeDistance(strings.ToLower(name), strings.ToLower(known)); d <= least {
 			nearest, least = known, d-1
 		}
 	}
@@ -145,27 +146,6 @@ func suggestFields(name string, t reflect.Type) string {
 	default:
 		return "; the fields are " + strings.Join(names, ", ")
 	}
-}
-
-// editDistance returns the Levenshtein distance between a and b.
-func editDistance(a, b string) int {
-	row := make([]int, len(b)+1) // distances from the current prefix of a to each prefix of b
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		before := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			replaced := before
-			if a[i] != b[j] {
-				replaced++
-			}
-			before = row[j+1]
-			row[j+1] = min(replaced, before+1, row[j]+1)
-		}
-	}
-	return row[len(b)]
 }
 
 // truncateName cuts a long unknown name, so that it does not fill responses and logs.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/agnivade/levenshtein"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
@@ -73,7 +74,9 @@ func unknownVariables(root *cobra.Command, environment []string) (unknown []stri
 		if !strings.HasPrefix(name, variablePrefix) || strings.HasPrefix(name, commands.MirrorVariable) || slices.Contains(known, name) {
 			continue
 		}
-		near := slices.MinFunc(known, func(a, b string) int { return cmp.Compare(editDistance(name, a), editDistance(name, b)) })
+		near := slices.MinFunc(known, func(a, b string) int {
+			return cmp.Compare(levenshtein.ComputeDistance(name, a), levenshtein.ComputeDistance(name, b))
+		})
 		unknown = append(unknown, fmt.Sprintf("%s (the nearest known name is %s)", name, near))
 	}
 	return unknown
@@ -98,27 +101,6 @@ func knownVariables(root *cobra.Command) []string {
 	}
 	add(root)
 	return known
-}
-
-// editDistance is the number of letters to insert, delete or replace to get from a to b.
-func editDistance(a, b string) int {
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0]++
-		for j := range len(b) {
-			replaced := diagonal
-			if a[i] != b[j] {
-				replaced++
-			}
-			diagonal = row[j+1]
-			row[j+1] = min(replaced, row[j]+1, row[j+1]+1)
-		}
-	}
-	return row[len(b)]
 }
 
 // parsedFlag is a flag whose text is parsed when it is set. So an error names the flag, or the

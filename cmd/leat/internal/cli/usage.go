@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/agnivade/levenshtein"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
@@ -114,7 +115,7 @@ func explainFlagError(cmd *cobra.Command, err error) error {
 	}
 	var near []string
 	cmd.Flags().VisitAll(func(flag *pflag.Flag) {
-		if !flag.Hidden && (flagSynonyms[name] == flag.Name || editDistance(name, flag.Name) <= len(name)/3 ||
+		if !flag.Hidden && (flagSynonyms[name] == flag.Name || levenshtein.ComputeDistance(name, flag.Name) <= len(name)/3 ||
 			strings.HasSuffix(name, "-"+flag.Name) || slices.Contains(strings.Split(flag.Name, "-"), name)) {
 			near = append(near, "--"+flag.Name)
 		}
