@@ -2,6 +2,8 @@
 // the tables, and the SQL functions of the other packages are replaced. docs/operations/upgrade.md describes upgrades
 // and mixed versions, and docs/operations/postgresql.md the roles.
 //
+// It uses no migration library, because tables, functions and rights have to change in one transaction.
+//
 // # Guarantees beyond the manual
 //
 //   - Many brokers may call Run at the same time on an empty database, and all of them succeed

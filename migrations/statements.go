@@ -21,7 +21,7 @@ var (
 )
 
 // splitStatements returns the statements of a script in lower case and on one line, without comments and the content
-// of strings. Function bodies stay.
+// of strings. Function bodies stay. The result only explains a dry run, and is never executed, so it needs no SQL parser.
 func splitStatements(script string) (statements []string) {
 	var statement strings.Builder
 	body := "" // the tag that ends the current function body

@@ -56,7 +56,8 @@ const (
 	maxColumns   = 1600 // PostgreSQL's own limit
 )
 
-// pgoutput decodes version 1 of the protocol of PostgreSQL's own plugin.
+// pgoutput decodes version 1 of the protocol of PostgreSQL's own plugin. It does not use pglogrepl.Parse,
+// which takes over 2 µs for each row, and panics on a truncated message.
 type pgoutput struct {
 	// relations has the columns of each announced table; nil for a table that is not the
 	// log.

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// limiter is a per-key rate limiter. It allows a burst of actions, and then one per interval.
+// limiter is a per-key rate limiter. It allows a burst of actions, and then one per interval. Unlike x/time/rate, it has
+// keys, and a limit on their number.
 type limiter struct {
 	burst          int
 	refillInterval time.Duration

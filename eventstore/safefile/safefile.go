@@ -3,6 +3,8 @@
 // That takes more than syncing a file. A name is part of its directory, so creating, renaming or removing one is durable only
 // after that directory has been synced. Every file that Leat keeps is written through this package: TestFilesAreWrittenSafely
 // looks for other calls in the source, and TestFilesSurviveAPowerCut checks the system calls of the program.
+//
+// The usual library, renameio, syncs no directory and does not support Windows.
 package safefile
 
 import (

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// Backoff is a policy of pauses that double from Min up to Max. The zero value never pauses.
+// Backoff is a policy of pauses that double from Min up to Max. The zero value never pauses. It is too small
+// to be worth a dependency of the clients.
 type Backoff struct {
 	Min, Max time.Duration
 }

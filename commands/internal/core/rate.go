@@ -7,7 +7,8 @@ import (
 // Rate is a token bucket that limits messages per second, with a burst of one second's worth. A whole batch is admitted
 // if a single message would be, and the next batch waits until that debt is paid off.
 //
-// The debt is kept in messages, not time, so a new rate applies to it at once.
+// The debt is kept in messages, not time, so a new rate applies to it at once. x/time/rate refuses a batch that is
+// larger than the burst.
 type Rate struct {
 	perSecond float64
 	tokens    float64   // available tokens; negative after a batch that overdrew them

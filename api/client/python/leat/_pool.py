@@ -1,4 +1,7 @@
-"""Requests that block the calling thread."""
+"""Requests that block the calling thread.
+
+urllib3 and httpx cannot do this: they have no deadline for a whole request, and when blocking try one address at a time.
+"""
 
 from __future__ import annotations
 

@@ -258,7 +258,7 @@ func (s countingStore) ReadFile(name string) ([]byte, error) {
 	return data, err
 }
 
-// lruCache is a size-limited LRU cache. It is safe for concurrent use.
+// lruCache is an LRU cache with a limit in bytes, where the usual libraries count entries. It is safe for concurrent use.
 type lruCache[T any] struct {
 	mu      sync.Mutex
 	entries []cacheEntry[T]

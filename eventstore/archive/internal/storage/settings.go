@@ -21,6 +21,9 @@ import (
 
 // newClient reads the settings that the AWS CLI reads: the environment first, and then the profile in the shared files.
 // Tests pass a transport in place of the network.
+//
+// The AWS SDK's config.LoadDefaultConfig cannot replace this. It runs credential_process in a shell, does not read a profile's
+// keys again, prefers a web identity to the profile, and ignores addressing_style. It would also add 100 packages to the build.
 func newClient(bucket string, transport http.RoundTripper) (*minio.Client, error) {
 	profile, err := readProfile()
 	if err != nil {
