@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -198,9 +199,12 @@ func TestConnectionsExpireOneByOne(t *testing.T) {
 
 func TestSpellingsOfURLs(t *testing.T) {
 	t.Parallel()
+	utf16File := filepath.Join(t.TempDir(), "url")
+	text := "\xff\xfe" + strings.Join(strings.Split("postgres://me:p%40w@db/shop\r\n", ""), "\x00") + "\x00"
+	require.NoError(t, os.WriteFile(utf16File, []byte(text), 0o600))
 	for _, url := range []string{
 		"postgresql+psycopg://me:p%40w@db/shop", "jdbc:postgresql://db/shop?user=me&password=p%40w", " POSTGRES://me:p%40w@db/shop\n",
-		"host = db user=me password='p@w' dbname=shop",
+		"host = db user=me password='p@w' dbname=shop", "file:" + utf16File,
 	} {
 		config, err := pgsession.Parse(url)
 		require.NoError(t, err, url)
