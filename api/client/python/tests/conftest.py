@@ -46,9 +46,8 @@ class Broker:
 
     def start(self) -> None:
         with open(self.folder / "log", "a") as log:
-            self.process = subprocess.Popen(
-                [LEAT, "serve", "--data", self.folder / "data", "--listen", f"127.0.0.1:{self.port}"], stderr=log
-            )
+            options: list[str | Path] = ["--data", self.folder / "data", "--listen", f"127.0.0.1:{self.port}"]
+            self.process = subprocess.Popen([self.program, "serve", *options], stderr=log)
         until = time.monotonic() + 60
         while not self.is_ready():
             assert self.process.poll() is None and time.monotonic() < until, (self.folder / "log").read_text()
