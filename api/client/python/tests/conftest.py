@@ -19,7 +19,7 @@ import pytest
 
 LEAT = Path(__file__).parents[4] / "bin" / "leat"
 
-OWN_SETTING = re.compile(r"PG|PSQL|AWS_|OTEL_|LEAT_|(https?|all|no)_proxy$", re.IGNORECASE)
+OWN_SETTING = re.compile(r"PG|PSQL|AWS_|OTEL_|LEAT_|NODE_EXTRA_CA_CERTS$|(https?|all|no)_proxy$", re.IGNORECASE)
 TEST_SETTING = re.compile(r"LEAT_(TEST_.*|POSTGRES_BIN|CLIENTS|FAULTS)")
 
 
@@ -33,7 +33,8 @@ def pytest_configure() -> None:
 
 
 class Broker:
-    def __init__(self) -> None:
+    def __init__(self, program: Path = LEAT) -> None:
+        self.program = program
         self.folder = Path(tempfile.mkdtemp(prefix="leat-python-"))
         self.folder.chmod(0o755)  # PostgreSQL may run as another user
         # While this socket is bound, the system gives its port to nobody else, not even during a restart.

@@ -728,7 +728,7 @@ def effects(broker: Broker) -> None:
         leat.Client(broker.url) as client,
         psycopg.connect(client.call("GET", "/v1/status")["databaseUrl"]) as database,
     ):
-        database.execute("create table public.effects (channel text, attempt integer)")
+        database.execute("create table if not exists public.effects (channel text, attempt integer)")
 
 
 def together(work: Callable[[Stage], None], stages: list[Stage]) -> None:
