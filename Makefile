@@ -81,8 +81,8 @@ export CGO_ENABLED ?= 0
 export PATH := $(CURDIR)/bin/postgresql/bin:$(CURDIR)/bin/prometheus/usr/bin:$(PATH)
 export LD_LIBRARY_PATH := $(CURDIR)/bin/postgresql/lib$(addprefix :,$(LD_LIBRARY_PATH))
 
-# go keeps the linter that it has built in its cache, for other clones too. It has go vet. With more memory, it collects garbage less often.
-LINTER := GOGC=300 GOMEMLIMIT=4GiB go run -race=false github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+# go keeps the linter that it has built in its cache, for other clones too. It has go vet.
+LINTER := go run -race=false github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 
 # The other Go modules, whose dependencies stay out of Leat's.
 MODULES = $(patsubst ./%/go.mod,%,$(shell find . -mindepth 2 -name go.mod -not -path './bin/*' -not -path '*/testdata/*' -not -path '*/node_modules/*' -not -path './_try/*'))
