@@ -40,6 +40,8 @@
 //
 // A function keeps its identity if another object depends on it, such as a view or a function
 // of the application (dependents.go). Members of extensions are left alone. Privileges survive.
+// If such an object depends on a function or view that this release removes, the upgrade and its
+// dry run are refused (removals.go).
 //
 // Every function with settings of its own also gets jit = off and random_page_cost = 1.1, so
 // that it has the same plans on every server (TestFunctionsArePlannedAlike). Its search path

@@ -119,5 +119,8 @@ func inspect(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions 
 	if res.Owner != "" && have.version != want.version {
 		return want, have, res, &OwnerError{Owner: res.Owner, Database: have.version, Binary: want.version}
 	}
-	return want, have, res, nil
+	if res.Owner == "" && have.mayHaveBeenUsed() {
+		err = checkRemovals(ctx, pool, have, &want)
+	}
+	return want, have, res, err
 }
