@@ -1,7 +1,7 @@
 import { QueryClientProvider } from '@tanstack/preact-query'
 import { Suspense } from 'preact/compat'
 import { useEffect, useRef } from 'preact/hooks'
-import { Link, Redirect, Route, Router, Switch, useLocation } from 'wouter-preact'
+import { Link, Route, Router, Switch, useLocation } from 'wouter-preact'
 import { useBrowserLocation, useSearch } from 'wouter-preact/use-browser-location'
 import { address, call, type Schemas } from './api'
 import { queries, useGet } from './live'
@@ -26,9 +26,6 @@ const pages = {
   '/audit': lazy(() => import('./pages/audit')),
   '/users': lazy(() => import('./pages/users')),
 }
-
-/** Redirects for the URLs of earlier releases. */
-const moved = { '/proof': '/audit', '/people': '/users' }
 
 const menu: [keyof typeof pages, string][] = [
   ['/', 'Overview'],
@@ -127,11 +124,6 @@ function Shell({ session }: { session: Schemas['Session'] }) {
           <Switch>
             {Object.entries(pages).map(([at, component]) => (
               <Route key={at} path={at} component={component} />
-            ))}
-            {Object.entries(moved).map(([from, to]) => (
-              <Route key={from} path={from}>
-                <Redirect to={to + location.search} replace />
-              </Route>
             ))}
             <Route>
               <Page title="There is no such page">

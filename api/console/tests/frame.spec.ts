@@ -53,14 +53,6 @@ test('a failed load ends the busy state, and a poll does not begin it', async ({
   expect(await page.locator('#app').getAttribute('aria-busy')).toBe('false')
 })
 
-test('the addresses of earlier releases lead to their pages', async ({ page }) => {
-  for (const [from, name] of Object.entries({ '/people': 'Users', '/proof': 'Audit' })) {
-    await page.goto(from)
-    await expect(page.getByRole('heading', { level: 1 })).toHaveText(name)
-    await expect(page.getByRole('link', { name, exact: true })).toHaveAttribute('aria-current', 'page')
-  }
-})
-
 test('a filter keeps what is typed as soon as it appears', async ({ page }) => {
   await page.addInitScript(() => {
     new MutationObserver((_, observer) => {
