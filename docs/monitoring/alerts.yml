@@ -28,8 +28,8 @@ groups:
 
       - alert: LeatNoConsumers
         expr: >
-          (max by (queue) (leat_queue_alert_unattended_seconds or leat_queue_unattended_seconds) > on (queue) group_left () max by (queue) (leat_queue_expected_wait_seconds)
-          or max by (queue) (leat_queue_alert_unattended_seconds or leat_queue_unattended_seconds) > 60 unless on (queue) max by (queue) (leat_queue_expected_wait_seconds))
+          (max by (queue) (leat_queue_alert_unattended_seconds) > on (queue) group_left () max by (queue) (leat_queue_expected_wait_seconds)
+          or max by (queue) (leat_queue_alert_unattended_seconds) > 60 unless on (queue) max by (queue) (leat_queue_expected_wait_seconds))
           unless on (queue) leat_queue_alert_expected{alert="LeatNoConsumers"}
         for: 5m
         labels: {severity: warning}
@@ -38,8 +38,8 @@ groups:
 
       - alert: LeatMessagesWait
         expr: >
-          (max by (queue) (leat_queue_alert_wait_seconds or leat_queue_longest_wait_seconds) > on (queue) group_left () max by (queue) (leat_queue_expected_wait_seconds)
-          or max by (queue) (leat_queue_alert_wait_seconds or leat_queue_longest_wait_seconds) > 300 unless on (queue) max by (queue) (leat_queue_expected_wait_seconds))
+          (max by (queue) (leat_queue_alert_wait_seconds) > on (queue) group_left () max by (queue) (leat_queue_expected_wait_seconds)
+          or max by (queue) (leat_queue_alert_wait_seconds) > 300 unless on (queue) max by (queue) (leat_queue_expected_wait_seconds))
           unless on (queue) leat_queue_alert_expected{alert="LeatMessagesWait"}
         for: 5m
         labels: {severity: warning}

@@ -127,11 +127,6 @@ func waitsTooLongExpr(kind, labels, gauge string, usual time.Duration) string {
 		fmt.Sprintf("\nor %s unless on (%s) %s", exceedsExpr(labels, gauge, usual), kind, expected)
 }
 
-// queueWaitsTooLongExpr is waitsTooLongExpr for a gauge that brokers before 1.11.0 lack. For them, it reads the gauge fallback.
-func queueWaitsTooLongExpr(gauge, fallback string, usual time.Duration) string {
-	return waitsTooLongExpr("queue", "queue", gauge+" or leat_"+fallback, usual)
-}
-
 // pointWaitsTooLongExpr is like waitsTooLongExpr, but a point's own expectedWait comes before that of its stream.
 func pointWaitsTooLongExpr(gauge string, usual time.Duration) string {
 	const own = "max by (stream, point) (leat_stream_point_expected_wait_seconds)"
@@ -139,8 +134,7 @@ func pointWaitsTooLongExpr(gauge string, usual time.Duration) string {
 		fmt.Sprintf("\nor (%s)\nunless %s", waitsTooLongExpr("stream", "stream, point", gauge, usual), own)
 }
 
-// PromQL returns the rule's whole condition. The gauges of expectations exist only for channels that have some, so it also works for
-// a broker that lacks them.
+// PromQL returns the rule's whole condition. The gauges of expectations exist only for channels that have some.
 func (r *Rule) PromQL() string {
 	if r.channelLabel == "" {
 		return r.Expr

@@ -69,14 +69,14 @@ var Rules = []Rule{
 	},
 	{
 		Name: "LeatNoConsumers", For: 5 * time.Minute,
-		Expr:    queueWaitsTooLongExpr("queue_alert_unattended_seconds", "queue_unattended_seconds", unattendedThreshold),
+		Expr:    waitsTooLongExpr("queue", "queue", "queue_alert_unattended_seconds", unattendedThreshold),
 		Summary: "The queue {{ $labels.queue }} has had messages and no consumer for {{ $value | humanizeDuration }}.",
 		title:   "Queues without consumers", doctorCheck: "queues", find: unattendedQueues,
 		channelLabel: "queue", measuresWait: true, threshold: unattendedThreshold,
 	},
 	{
 		Name: "LeatMessagesWait", For: 5 * time.Minute,
-		Expr:    queueWaitsTooLongExpr("queue_alert_wait_seconds", "queue_longest_wait_seconds", longWaitThreshold),
+		Expr:    waitsTooLongExpr("queue", "queue", "queue_alert_wait_seconds", longWaitThreshold),
 		Summary: "A message in the queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}.",
 		title:   "Messages wait too long", doctorCheck: "queues", find: longWaitQueues,
 		channelLabel: "queue", measuresWait: true, threshold: longWaitThreshold,

@@ -8,7 +8,7 @@ tests:
       - {series: 'leat_database_up{instance="a"}', values: 1x10 0x20}
       - {series: 'leat_http_request_duration_seconds_count{instance="a", status="200"}', values: 0+90x30}
       - {series: 'leat_http_request_duration_seconds_count{instance="a", status="503"}', values: 0x10 10+10x20}
-      - {series: 'leat_queue_longest_wait_seconds{instance="a", queue="q"}', values: 0+60x30}
+      - {series: 'leat_queue_alert_wait_seconds{instance="a", queue="q"}', values: 0+60x30}
       - {series: 'leat_queue_oldest_unacked_seconds{instance="a", queue="q"}', values: 0+60x30}
       - {series: 'leat_queue_processing_timeout_seconds{instance="a", queue="q"}', values: 0x30}
       - {series: 'leat_queue_oldest_unacked_seconds{instance="a", queue="long"}', values: 0+60x30}
@@ -16,7 +16,7 @@ tests:
       - {series: 'leat_queue_limit_used_ratio{instance="a", queue="q"}', values: 0.9x10 0.95x20}
       - {series: 'leat_queue_new_dead_letters{instance="a", queue="old"}', values: 0x10 2x9 0x10}
       - {series: 'leat_queue_new_dead_letters{instance="a", queue="new"}', values: _x15 1x9 0x10}
-      - {series: 'leat_queue_unattended_seconds{instance="a", queue="q"}', values: 0+60x30}
+      - {series: 'leat_queue_alert_unattended_seconds{instance="a", queue="q"}', values: 0+60x30}
       - {series: 'leat_queue_open_circuits{instance="a", queue="q"}', values: 0x10 2x20}
       - {series: 'leat_stream_point_unattended_seconds{instance="a", stream="s", point="p"}', values: 0+60x30}
       - {series: 'leat_archive_lag_seconds{instance="a"}', values: 0+600x30}
