@@ -61,7 +61,7 @@ type Counts struct {
 	// Consumers is nil in point-in-time queries.
 	Consumers *int64 `json:"consumers,omitempty" doc:"consumers that are connected to any broker; polls do not count"`
 
-	OldestReadyAge Duration `json:"oldestReadyAge" deprecated:"true" doc:"deprecated: use oldestReadySeconds"`
+	OldestReadyAge Duration `json:"oldestReadyAge" required:"false" deprecated:"true" doc:"deprecated: use oldestReadySeconds"`
 }
 
 // ChannelList lists channels. The fields after Channels are set only in paginated responses.

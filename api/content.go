@@ -30,11 +30,6 @@ import (
 //
 // Methods:
 //
-//	// AppendJSON implements Appender.
-//	//
-//	// Deprecated: Use Append.
-//	AppendJSON(b []byte) []byte
-//
 //	// AppendLine appends the event as one line. A payload that contains line breaks is written in
 //	// base64.
 //	AppendLine(b []byte) []byte
@@ -109,5 +104,3 @@ func Marshal(v any) ([]byte, error) { return Append(nil, v) }
 
 // Append appends the JSON encoding of v, a type of this package, to b. Payloads are preserved byte for byte.
 func Append(b []byte, v any) ([]byte, error) { return wire.Append(b, v) }
-
-func mustAppendJSON(b []byte, v any) []byte { return wire.MustAppend(b, v) }

@@ -60,15 +60,13 @@ type SubscribedFrame struct {
 	Causes     bool            `json:"causes,omitzero" doc:"true: the broker accepts causedBy in a publish"`
 	AutoCommit bool            `json:"autoCommit,omitzero" doc:"true: on a WebSocket, the broker accepts an AutoCommitFrame"`
 	Log        domain.LogID    `json:"log,omitempty" doc:"ID of the log that the offsets and message IDs belong to"`
-
-	Partitions []int `json:"partitions,omitzero" deprecated:"true" doc:"deprecated: use leases"`
 }
 
 // SubscribedFrameOf makes the first frame of a subscription.
 func SubscribedFrameOf(at domain.Subscribed) SubscribedFrame {
 	return SubscribedFrame{
 		Type: FrameSubscribed, Stream: at.Stream, Epoch: at.Next.Epoch, Next: at.Next.Offset, First: at.First, End: at.End,
-		Point: at.Point, Member: at.Member, Resumed: at.Resumed, Leases: at.Leases, Partitions: at.Partitions, Reader: at.Reader,
+		Point: at.Point, Member: at.Member, Resumed: at.Resumed, Leases: at.Leases, Reader: at.Reader,
 		Generation: at.Generation, Filtered: at.Filtered, Paused: at.Paused, Causes: true, AutoCommit: at.AutoCommit != nil,
 		PartitionCount: at.PartitionCount,
 	}
@@ -111,7 +109,16 @@ type AssignedFrame struct {
 	Type   string         `json:"type" enum:"assigned"`
 	Leases []domain.Lease `json:"leases" nullable:"false" doc:"all partitions that the member has now; other members get the messages of all other partitions"`
 
-	Partitions []int `json:"partitions" nullable:"false" deprecated:"true" doc:"deprecated: use leases"`
+	Partitions []int `json:"partitions" nullable:"false" required:"false" deprecated:"true" doc:"deprecated: use leases"`
+}
+
+// AssignedFrameOf makes the frame for a member that now holds the given leases.
+func AssignedFrameOf(held []domain.Lease) AssignedFrame {
+	frame := AssignedFrame{Type: FrameAssigned, Leases: append([]domain.Lease{}, held...), Partitions: make([]int, len(held))}
+	for i, lease := range held {
+		frame.Partitions[i] = lease.Partition
+	}
+	return frame
 }
 
 // ConsumingFrame confirms that a push consumer has started, and reports its settings.

@@ -74,8 +74,7 @@ type Broker struct {
 	ID    string    `json:"id" doc:"the host name and a random part; new at each start"`
 	Since time.Time `json:"since"`
 
-	Tail   string `json:"tail" enum:"wal,notify" deprecated:"true" doc:"deprecated: use tail.mode in that broker's status"`
-	Reason string `json:"reason,omitempty" deprecated:"true" doc:"deprecated: use tail.reason in that broker's status"`
+	Tail string `json:"tail" enum:"wal,notify" required:"false" deprecated:"true" doc:"deprecated: use tail.mode in that broker's status"`
 }
 
 // Database is the PostgreSQL server behind the broker.
@@ -148,7 +147,7 @@ type RebuildResult struct {
 	Messages    int64   `json:"messages" doc:"number of messages in the queue views"`
 	TookSeconds Seconds `json:"tookSeconds"`
 
-	Took Duration `json:"took" deprecated:"true" doc:"deprecated: use tookSeconds"`
+	Took Duration `json:"took" required:"false" deprecated:"true" doc:"deprecated: use tookSeconds"`
 }
 
 // Readiness is the response of the health routes.

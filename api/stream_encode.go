@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"leat/eventstore/domain"
+	"leat/eventstore/wire"
 )
 
 // emptyHeadersJSON is the JSON of a message's headers if it has none.
@@ -30,8 +31,8 @@ func StreamMessageOf(m *domain.StreamMessage) StreamMessage {
 
 // EncodeStreamMessage returns the JSON of a message. It is the encoder to pass to domain.StreamMessage.Encoded.
 func EncodeStreamMessage(m *domain.StreamMessage) []byte {
-	wire := StreamMessageOf(m)
-	return mustAppendJSON(nil, &wire)
+	message := StreamMessageOf(m)
+	return wire.MustAppend(nil, &message)
 }
 
 // appendWithLease appends the JSON of a message with the lease as its first member.
@@ -45,9 +46,9 @@ func appendWithLease(b []byte, lease domain.Lease, message []byte) []byte {
 func AppendStreamLine(b []byte, m *domain.StreamMessage, lease domain.Lease) []byte {
 	encoded := m.Encoded(EncodeStreamMessage)
 	if !isSingleLine(encoded) {
-		wire := StreamMessageOf(m)
-		wire.Content = SingleLineContent(wire.Content)
-		encoded = mustAppendJSON(nil, &wire)
+		message := StreamMessageOf(m)
+		message.Content = SingleLineContent(message.Content)
+		encoded = wire.MustAppend(nil, &message)
 	}
 	if lease != (domain.Lease{}) {
 		return appendWithLease(b, lease, encoded)

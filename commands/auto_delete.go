@@ -9,7 +9,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/commands/internal/check"
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
@@ -56,34 +55,20 @@ select array(
 	autoDeleteChannelIDSQL = `-- commands.autoDeleteChannelID
 select c.id
 from leat.channels c
-where c.name = $1 and c.deleted_at is null and c.kind in ('queue', case when $2 then 'stream' end)`
+where c.name = $1 and c.deleted_at is null and c.kind in ('queue', 'stream')`
 )
 
-// DeleteUnused deletes a queue with everything in it, if it has no consumer at any broker.
-func (b Broker) DeleteUnused(ctx context.Context, actor, queue string) (deleted bool, err error) {
-	leave, err := b.env.Enter()
-	if err != nil {
-		return false, err
-	}
-	defer leave()
-	var f check.Faults
-	f.Label("actor", actor)
-	if err := f.Err(); err != nil {
-		return false, err
-	}
-	return b.deleteUnused(ctx, actor, queue, false)
-}
-
-// deleteUnused implements DeleteUnused. If expired is true, the channel's idle timeout must also have passed.
-func (b Broker) deleteUnused(ctx context.Context, actor, queue string, expired bool) (deleted bool, err error) {
-	unused := Precondition{Unused: true, Idle: expired}
-	if err = stmt.QueryRow(ctx, b.env.Pool, autoDeleteChannelIDSQL, []any{queue, expired}, &unused.ID); err == nil {
-		_, err = b.Change(ctx, actor, DeleteChannel{Name: queue, Force: true, If: unused})
+// deleteIfIdle deletes a channel with everything in it, if it has no consumer at any broker and its idle timeout has passed.
+func (b Broker) deleteIfIdle(ctx context.Context, name string) error {
+	idle := Precondition{Unused: true, Idle: true}
+	err := stmt.QueryRow(ctx, b.env.Pool, autoDeleteChannelIDSQL, []any{name}, &idle.ID)
+	if err == nil {
+		_, err = b.Change(ctx, "leat", DeleteChannel{Name: name, Force: true, If: idle})
 	}
 	if core.IsGone(err) || errors.Is(err, pgx.ErrNoRows) || errors.Is(err, &eventstore.Error{Code: eventstore.ChannelInUse}) {
-		return false, nil
+		return nil
 	}
-	return err == nil, err
+	return err
 }
 
 // idleDeletionRetryDelay is the backoff after an error in deleting idle queues. It is long because a deletion blocks declarations.
@@ -103,7 +88,7 @@ func (b Broker) deleteIdleChannels(ctx context.Context) (pause time.Duration, er
 	}
 	var errs []error
 	for _, queue := range queues {
-		if _, err := b.deleteUnused(ctx, "leat", queue, true); err != nil {
+		if err := b.deleteIfIdle(ctx, queue); err != nil {
 			errs = append(errs, fmt.Errorf("channel %s: %w", queue, err))
 		}
 	}

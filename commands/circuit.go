@@ -72,7 +72,7 @@ func (b Broker) setCircuit(ctx context.Context, req CircuitRequest, state string
 
 func (b Broker) findFIFOQueue(ctx context.Context, queue string) (core.Channel, error) {
 	b.env.Channels.Forget(queue) // drop the cache entry: another broker may have recreated the queue in another mode
-	ch, err := b.env.Channels.FindQueue(ctx, b.env.DB, queue)
+	ch, err := b.env.Channels.FindQueue(ctx, b.env.Pool, queue)
 	if err == nil && !ch.FIFO {
 		return ch, notFIFOError(queue)
 	}
@@ -84,7 +84,7 @@ select c.changed, c.messages, c.remaining, c.expired, c.skipped, c.warning
 from leat_core.set_circuit($1, $2, $3, $4, nullif($5, ''), $6, $7) c`
 
 func (b Broker) changeCircuit(ctx context.Context, queue eventstore.ChannelID, req CircuitRequest, state string, recoverDead bool) (result CircuitResult, err error) {
-	err = stmt.QueryRow(ctx, b.env.DB, setCircuitSQL, []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor, req.ExceptSkipped, req.RenewTTL},
+	err = stmt.QueryRow(ctx, b.env.Pool, setCircuitSQL, []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor, req.ExceptSkipped, req.RenewTTL},
 		&result.Changed, &result.Messages, &result.Remaining, &result.Expired, &result.Skipped, &result.Warning)
 	if core.IsGone(err) {
 		b.env.Channels.Forget(req.Queue)
@@ -165,7 +165,7 @@ func (b Broker) CloseCircuits(ctx context.Context, req CloseCircuitsRequest) (re
 	}
 	limit := cmp.Or(req.Limit, defaultCircuitsPage)
 	var keys []string
-	if err := stmt.QueryRow(ctx, b.env.DB, blockedKeysSQL, []any{ch.ID, circuit.RoutingKey, limit + 1}, &keys); err != nil {
+	if err := stmt.QueryRow(ctx, b.env.Pool, blockedKeysSQL, []any{ch.ID, circuit.RoutingKey, limit + 1}, &keys); err != nil {
 		return result, err
 	}
 	began := time.Now()

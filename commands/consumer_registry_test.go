@@ -141,6 +141,7 @@ func TestExclusiveConsumer(t *testing.T) {
 	shared := commands.ConsumeRequest{Queue: "q", Prefetch: 1}
 	alone := shared
 	alone.Exclusive = true
+	deleteUnused := commands.DeleteChannel{Name: "q", Force: true, If: commands.Precondition{Unused: true}}
 	for range 2 {
 		c := a.consume(alone)
 		for _, other := range []broker{a, b} {
@@ -148,9 +149,8 @@ func TestExclusiveConsumer(t *testing.T) {
 			other.inUse(alone)
 			require.Equal(t, 1, other.consumers("q"))
 		}
-		deleted, err := b.DeleteUnused(ctx, "", "q")
-		require.NoError(t, err)
-		require.False(t, deleted)
+		_, err := b.Change(ctx, "me", deleteUnused)
+		require.Equal(t, eventstore.ChannelInUse, refusal(t, err).Code)
 		a.closeLast("q", c)
 
 		one, two := b.consume(shared), a.consume(shared)
@@ -176,12 +176,8 @@ func TestExclusiveConsumer(t *testing.T) {
 	won.Close()
 
 	require.Eventually(t, func() bool { return b.consumers("q") == 0 }, timeout, 10*time.Millisecond)
-	deleted, err := b.DeleteUnused(ctx, "me", "q")
+	_, err = b.Change(ctx, "me", deleteUnused)
 	require.NoError(t, err)
-	require.True(t, deleted)
-	deleted, err = a.DeleteUnused(ctx, "me", "q")
-	require.NoError(t, err)
-	require.False(t, deleted)
 	_, err = a.Consumers(ctx, "q")
 	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
 }

@@ -93,7 +93,7 @@ type deadLetterCommand struct {
 
 // runOnDeadLetters runs a command on the selected dead letters.
 func (b Broker) runOnDeadLetters(ctx context.Context, req DeadLetters, cmd deadLetterCommand) (DeadLettersResult, error) {
-	ch, err := b.env.Channels.Find(ctx, b.env.DB, req.Queue)
+	ch, err := b.env.Channels.Find(ctx, b.env.Pool, req.Queue)
 	if err != nil {
 		return DeadLettersResult{}, err
 	}
@@ -101,7 +101,7 @@ func (b Broker) runOnDeadLetters(ctx context.Context, req DeadLetters, cmd deadL
 	result, err := work.run(ctx, req)
 	if core.IsGone(err) {
 		b.env.Channels.Forget(req.Queue)
-		if work.ch, err = b.env.Channels.Find(ctx, b.env.DB, req.Queue); err != nil {
+		if work.ch, err = b.env.Channels.Find(ctx, b.env.Pool, req.Queue); err != nil {
 			return result, err
 		}
 		return work.run(ctx, req)
@@ -168,7 +168,7 @@ select clock_timestamp()`
 // other transactions hold some of them.
 func (w *deadLetterJob) processPages(ctx context.Context, f *DeadLettersFilter) error {
 	var start time.Time
-	if err := stmt.QueryRow(ctx, w.broker.env.DB, databaseTimeSQL, nil, &start); err != nil {
+	if err := stmt.QueryRow(ctx, w.broker.env.Pool, databaseTimeSQL, nil, &start); err != nil {
 		return err
 	}
 	filter := f.args(start)
@@ -198,7 +198,7 @@ func (w *deadLetterJob) runPass(ctx context.Context, filter []any) (busy int64, 
 		}
 		var done, open, full, kept, others, remaining, next int64
 		args := slices.Concat([]any{w.ch.ID}, filter, []any{after, string(w.eventKind), w.ttl, w.actor, w.pageSize, w.redriveTarget})
-		if err := stmt.QueryRow(ctx, w.broker.env.DB, settleDeadSQL, args, &done, &open, &full, &kept, &others, &remaining, &next, &w.result.Position); err != nil {
+		if err := stmt.QueryRow(ctx, w.broker.env.Pool, settleDeadSQL, args, &done, &open, &full, &kept, &others, &remaining, &next, &w.result.Position); err != nil {
 			return 0, err
 		}
 		w.result.Done += done
@@ -273,7 +273,7 @@ func (w *deadLetterJob) processIDsOnce(ctx context.Context, ids []int64) (busy [
 	var statuses []int16
 	var warning string
 	args := []any{w.ch.ID, ids, string(w.eventKind), w.ttl, w.actor, w.redriveTarget}
-	if err := stmt.QueryRow(ctx, w.broker.env.DB, settleDeadIDsSQL, args, &statuses, &warning, &w.result.Position); err != nil {
+	if err := stmt.QueryRow(ctx, w.broker.env.Pool, settleDeadIDsSQL, args, &statuses, &warning, &w.result.Position); err != nil {
 		return nil, err
 	}
 	w.result.Warning = cmp.Or(w.result.Warning, warning)

@@ -51,18 +51,3 @@ func (b Broker) Expiring(ctx context.Context, queue eventstore.ChannelID, droppe
 	err = stmt.QueryRow(ctx, b.env.Pool, hasExpiredMessagesSQL, []any{queue, dropped}, &expiring)
 	return expiring, err
 }
-
-const channelsAwaitingFallbackSQL = `-- commands.awaitingChannels
-select c.name, c.kind
-from leat.channels c
-where c.amqp ->> 'fallback' = $1 and c.dead_letter_to is null and c.deleted_at is null`
-
-// Awaiting returns the queues and exchanges that named this channel as their dead-letter or alternate exchange before
-// it existed.
-func (b Broker) Awaiting(ctx context.Context, channel string) ([]Declared, error) {
-	rows, err := b.env.Pool.Query(ctx, channelsAwaitingFallbackSQL, channel)
-	if err != nil {
-		return nil, err
-	}
-	return pgx.CollectRows(rows, pgx.RowToStructByNameLax[Declared])
-}

@@ -25,5 +25,5 @@ func (b Broker) NameLog(ctx context.Context, actor, name string) error {
 	if err := f.Err(); err != nil {
 		return err
 	}
-	return stmt.QueryRow(ctx, b.env.DB, setLogNameSQL, []any{strings.TrimSpace(name), actor}, nil)
+	return stmt.QueryRow(ctx, b.env.Pool, setLogNameSQL, []any{strings.TrimSpace(name), actor}, nil)
 }

@@ -58,12 +58,6 @@ func (b Broker) AlterPoint(ctx context.Context, actor, stream, point string, pat
 	return points.Alter(ctx, b.env.Pool, actor, stream, point, points.Patch(patch))
 }
 
-// SetFailurePolicy decides after how many failed attempts a point gives up on a message, and in which queue
-// it is parked then. With an empty parkIn the point stops instead. nil keeps a setting.
-func (b Broker) SetFailurePolicy(ctx context.Context, actor, stream, point string, maxAttempts *int, parkIn *string) error {
-	return b.AlterPoint(ctx, actor, stream, point, PointPatch{MaxAttempts: maxAttempts, ParkIn: parkIn})
-}
-
 // PointFailure is a failed attempt at the next message of a point, or of a partition of a group.
 type PointFailure struct {
 	Stream, Point, Actor string

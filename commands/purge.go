@@ -39,10 +39,10 @@ func (b Broker) purge(ctx context.Context, actor, queue string) (purged int64, w
 	if err := f.Err(); err != nil {
 		return 0, "", err
 	}
-	ch, err := b.env.Channels.FindQueue(ctx, b.env.DB, queue)
+	ch, err := b.env.Channels.FindQueue(ctx, b.env.Pool, queue)
 	if err != nil {
 		return 0, "", err
 	}
-	err = stmt.QueryRow(ctx, b.env.DB, purgeSQL, []any{ch.ID, actor}, &purged, &warning)
+	err = stmt.QueryRow(ctx, b.env.Pool, purgeSQL, []any{ch.ID, actor}, &purged, &warning)
 	return purged, warning, err
 }

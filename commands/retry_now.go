@@ -50,12 +50,12 @@ const retryNowSQL = `-- commands.retryNow
 select r.retried, r.next from leat_core.retry_now($1, $2, $3, $4, nullif($5, '')) r`
 
 func (b Broker) retryPages(ctx context.Context, req RetryNowRequest) (retried int64, err error) {
-	ch, err := b.env.Channels.FindQueue(ctx, b.env.DB, req.Queue)
+	ch, err := b.env.Channels.FindQueue(ctx, b.env.Pool, req.Queue)
 	if err != nil {
 		return 0, err
 	}
 	var start time.Time
-	if err := stmt.QueryRow(ctx, b.env.DB, databaseTimeSQL, nil, &start); err != nil {
+	if err := stmt.QueryRow(ctx, b.env.Pool, databaseTimeSQL, nil, &start); err != nil {
 		return 0, err
 	}
 	for after := new(int64); after != nil; {
@@ -65,7 +65,7 @@ func (b Broker) retryPages(ctx context.Context, req RetryNowRequest) (retried in
 		default:
 		}
 		var n int64
-		if err := stmt.QueryRow(ctx, b.env.DB, retryNowSQL, []any{ch.ID, req.RoutingKey, start, *after, req.Actor}, &n, &after); err != nil {
+		if err := stmt.QueryRow(ctx, b.env.Pool, retryNowSQL, []any{ch.ID, req.RoutingKey, start, *after, req.Actor}, &n, &after); err != nil {
 			return retried, err
 		}
 		if n == 0 {

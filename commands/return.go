@@ -164,7 +164,7 @@ func (j *returnJob) run(ctx context.Context) error {
 	if err := j.findQueues(ctx); err != nil {
 		return err
 	}
-	if err := stmt.QueryRow(ctx, j.broker.env.DB, lastAssignedSQL, nil, &j.result.Position); err != nil {
+	if err := stmt.QueryRow(ctx, j.broker.env.Pool, lastAssignedSQL, nil, &j.result.Position); err != nil {
 		return err
 	}
 	if j.req.IDs != nil {
@@ -176,7 +176,7 @@ func (j *returnJob) run(ctx context.Context) error {
 
 func (j *returnJob) findQueues(ctx context.Context) (err error) {
 	env := j.broker.env
-	if j.queue, err = env.Channels.FindQueue(ctx, env.DB, j.req.Queue); err != nil {
+	if j.queue, err = env.Channels.FindQueue(ctx, env.Pool, j.req.Queue); err != nil {
 		return err
 	}
 	if j.queue.FIFO {
@@ -188,9 +188,9 @@ func (j *returnJob) findQueues(ctx context.Context) (err error) {
 	}
 	switch {
 	case j.req.To != "": // then the source may have been deleted
-		j.target, err = env.Channels.FindQueue(ctx, env.DB, j.req.To)
+		j.target, err = env.Channels.FindQueue(ctx, env.Pool, j.req.To)
 	case j.filter.From != "":
-		_, err = env.Channels.FindQueue(ctx, env.DB, j.filter.From)
+		_, err = env.Channels.FindQueue(ctx, env.Pool, j.filter.From)
 	}
 	return err
 }
@@ -319,7 +319,7 @@ func (j *returnJob) returnTo(ctx context.Context, target string, messages []plan
 	}
 	targetID := cmp.Or(j.target.ID, messages[0].SourceID)
 	args := []any{j.queue.ID, targetID, j.req.Actor, ids, slices.Compact(runs), parents, j.req.To != ""}
-	err = stmt.Run(ctx, j.broker.env.DB, stmt.OneRow(returnMessagesSQL, args, &done, &noRoom, &circuitOpen, &j.result.Position),
+	err = stmt.Run(ctx, j.broker.env.Pool, stmt.OneRow(returnMessagesSQL, args, &done, &noRoom, &circuitOpen, &j.result.Position),
 		stmt.NoRow(recordReturnSQL, targetID))
 	if err != nil {
 		return nil, err

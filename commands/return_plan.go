@@ -47,7 +47,7 @@ func (j *returnJob) plan(ctx context.Context, page returnPage) (plan []plannedRe
 		j.queue.ID, page.ids, page.after, page.upTo, page.size,
 		f.RoutingKey, f.Detail, f.ErrorClass, stmt.Time(f.DiedAfter), stmt.Time(f.DiedBefore), j.req.To, f.From,
 	}
-	err = stmt.Run(ctx, j.broker.env.DB, stmt.NoRow(holdQueueSQL, j.queue.ID), stmt.Statement{SQL: planReturnSQL, Args: args, Read: read})
+	err = stmt.Run(ctx, j.broker.env.Pool, stmt.NoRow(holdQueueSQL, j.queue.ID), stmt.Statement{SQL: planReturnSQL, Args: args, Read: read})
 	if err != nil {
 		return nil, err
 	}

@@ -109,11 +109,6 @@ func (b Broker) IssueTicket(ctx context.Context, spec SessionSpec) (ends time.Ti
 	return ends, err
 }
 
-// MakeTicket is IssueTicket for a user of the broker. login is the token or session that requests the ticket.
-func (b Broker) MakeTicket(ctx context.Context, user, login string, secret Secret) (ends time.Time, err error) {
-	return b.IssueTicket(ctx, SessionSpec{User: user, Login: login, Secret: secret})
-}
-
 const redeemTicketSQL = `-- commands.redeemTicket
 delete from leat.tickets t
 where t.secret = $1
@@ -124,12 +119,6 @@ returning t.user_name, t.login, t.claims, t.credentials_expire_at, t.expires_at 
 func (b Broker) RedeemTicket(ctx context.Context, digest []byte) (spec SessionSpec, valid bool, err error) {
 	err = stmt.QueryRow(ctx, b.env.Pool, redeemTicketSQL, []any{digest}, &spec.User, &spec.Login, &spec.Claims, &spec.Until, &valid)
 	return spec, valid, err
-}
-
-// TakeTicket is RedeemTicket for a ticket of MakeTicket.
-func (b Broker) TakeTicket(ctx context.Context, digest []byte) (user, login string, valid bool, err error) {
-	spec, valid, err := b.RedeemTicket(ctx, digest)
-	return spec.User, spec.Login, valid, err
 }
 
 const (

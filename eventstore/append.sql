@@ -28,11 +28,6 @@ language plpgsql set search_path = '' as $$
 declare
     appended bigint;
 begin
-    if not data ? 'version' and kind in ('user.created', 'user.altered', 'user.deleted', 'token.created', 'token.revoked', 'config.applied',
-        'schedule.declared', 'schedule.deleted', 'relay.deleted', 'mirror.declared', 'mirror.skipped', 'mirror.deleted')
-    then
-        perform leat_core.refuse_outdated_broker();
-    end if;
     perform leat_core.fence();
     insert into leat.events (kind, channel_id, actor, message_ids, data, delivery, due_at)
     values (kind, channel_id, actor, message_ids, data, delivery, due_at)

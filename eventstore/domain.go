@@ -145,16 +145,10 @@ func ParseMessageID(s string) (MessageID, error) { return domain.ParseMessageID(
 // ParseLinkID parses the result of String, as strictly as ParsePosition.
 func ParseLinkID(s string) (LinkID, error) { return domain.ParseLinkID(s) }
 
-// ParseOffset parses an offset. It accepts only the exact form that Offset.String produces.
-func ParseOffset(s string) (Offset, error) { return domain.ParseOffset(s) }
-
 // ParseStreamPosition parses a stream position. It accepts only the exact form that StreamPosition.String produces.
 func ParseStreamPosition(s string) (p StreamPosition, err error) {
 	return domain.ParseStreamPosition(s)
 }
-
-// ParseLease parses the result of String, as strictly as ParsePosition.
-func ParseLease(s string) (l Lease, err error) { return domain.ParseLease(s) }
 
 // ParseReceipt parses the result of String.
 func ParseReceipt(s string) (Receipt, error) { return domain.ParseReceipt(s) }

@@ -2,7 +2,6 @@ package eventstore
 
 import (
 	"fmt"
-	"strings"
 
 	"leat/eventstore/internal/kinds"
 )
@@ -106,11 +105,8 @@ func Kinds() []Kind {
 	return all
 }
 
-// ParseKind accepts one of Kinds, and replay.*, the former names of republish.*.
+// ParseKind accepts one of Kinds.
 func ParseKind(s string) (Kind, error) {
-	if rest, ok := strings.CutPrefix(s, "replay."); ok {
-		s = "republish." + rest
-	}
 	if kinds.Of(Kind(s)).Kind == "" {
 		return "", fmt.Errorf("parse kind %q: no such kind of event", s)
 	}

@@ -31,7 +31,7 @@ begin
         from (values
             ('_publisher', '{log_id,publish,publish_batch,append_message,append_messages,check_versions,key_version,key_offset,wait_for_point,point_outcome}'::text[]),
             ('_consumer', '{log_id,poll,ack,nack,extend,release,key_version,key_offset,read_key,create_point,read_point,commit_point,fail_point,skip_point,wait_for_point,point_outcome}'),
-            ('_operator', '{log_id,cancel,recover,recover_all,redrive,redrive_all,open_circuit,close_circuit,close_circuits,recover_circuit,declare_link,alter_link,delete_link,sweep,make_partitions}'),
+            ('_operator', '{log_id,cancel,recover,recover_all,open_circuit,close_circuit,close_circuits,recover_circuit,declare_link,alter_link,delete_link,sweep,make_partitions}'),
             ('_auditor', '{log_id,settled_position}')
         ) g (role, names)
         join pg_catalog.pg_proc p on p.proname = any (g.names) and p.pronamespace = 'leat'::regnamespace

@@ -61,5 +61,5 @@ func TestPlannerKnowsOfSideEffects(t *testing.T) {
 	// Its comment says why a stale result is harmless.
 	require.Equal(t, "active_from", text(t, pool, immutableReadersSQL), "immutable functions that read a table")
 	// Each one's result is computed from the results of its volatile calls. TestNoSideEffectInANullTest checks their callers.
-	require.Equal(t, "after_migration_32, fence, room_for_locks, superseded, try_append_lock", text(t, pool, inlinedEffectsSQL), "inlined side effects")
+	require.Equal(t, "after_migration_32, fence, room_for_locks, try_append_lock", text(t, pool, inlinedEffectsSQL), "inlined side effects")
 }

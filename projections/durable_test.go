@@ -10,7 +10,7 @@ import (
 	"leat/projections"
 )
 
-// Queues deliver after a crash without a rebuild, even if a program has asked for unlogged views.
+// Queues deliver after a crash without a rebuild.
 func TestDurableViewsSurviveACrash_System(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
@@ -22,9 +22,6 @@ func TestDurableViewsSurviveACrash_System(t *testing.T) {
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'fifo', '{"limit_messages": 100}', 'test')`)
 	exec(t, pool, `select leat.publish('q', 'x', n::text) from generate_series(1, 10) n`)
 	exec(t, pool, `select leat.poll('q', 3, '1 hour')`)
-	changed, err := views.SetDurable(ctx, false)
-	require.NoError(t, err)
-	require.False(t, changed)
 
 	server.Kill()
 	require.NoError(t, server.Restart(ctx))

@@ -26,8 +26,6 @@ type DeadLettersFilter struct {
 	Limit      int       // 1 to MaxLimit; 0 is DefaultLimit
 	AsOf       *Moment   // nil means now
 	Payload    int       // how many bytes of each payload to read: 0 to WholePayload
-
-	WithPayload bool // equivalent to setting Payload to WholePayload
 }
 
 // DeadLetters lists the dead letters of a queue by message id. The second result is the
@@ -40,7 +38,6 @@ func (f *DeadLettersFilter) toMessagesFilter() MessagesFilter {
 	return MessagesFilter{
 		State: Dead, RoutingKey: f.RoutingKey, Reason: f.Reason, Detail: f.Detail, ErrorClass: f.ErrorClass,
 		DiedAfter: f.DiedAfter, DiedBefore: f.DiedBefore, AsOf: f.AsOf, Cursor: f.Cursor, Limit: f.Limit, Payload: f.Payload,
-		WithPayload: f.WithPayload,
 	}
 }
 

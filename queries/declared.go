@@ -156,16 +156,3 @@ func scanDeclaredChannel(row pgx.CollectableRow) (c Channel, err error) {
 	err = row.Scan(c.channelScanTargets()...)
 	return c, err
 }
-
-const beyondRetentionSQL = `-- queries.Outdated
-select leat_core.beyond_retention(c)
-from leat.channels c
-where c.name = $1
-  and c.deleted_at is null`
-
-// Outdated returns how many messages or dead letters of a channel are already beyond its retention limits, as seen by
-// tx.
-func Outdated(ctx context.Context, tx pgx.Tx, channel string) (messages int64, err error) {
-	err = tx.QueryRow(ctx, beyondRetentionSQL, channel).Scan(&messages)
-	return messages, stmt.Wrap(err, "look for messages that are too old in %s", channel)
-}

@@ -30,7 +30,7 @@ func TestReturnAfterRetention_Long(t *testing.T) {
 	require.Equal(t, map[string]int64{"billing": 1}, result.Returned)
 	b.dropPartition()
 
-	listed, _, err = b.Messages(t.Context(), "billing", queries.MessagesFilter{WithPayload: true})
+	listed, _, err = b.Messages(t.Context(), "billing", queries.MessagesFilter{Payload: queries.WholePayload})
 	require.NoError(t, err)
 	require.Equal(t, []string{"order-2", "2"}, []string{listed[0].RoutingKey, string(listed[0].Payload)})
 	require.Nil(t, listed[0].ForwardedFrom)

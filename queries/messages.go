@@ -61,8 +61,6 @@ type MessagesFilter struct {
 	Cursor     string    // from an earlier page
 	Limit      int       // 1 to MaxLimit; 0 is DefaultLimit
 	Payload    int       // how many bytes of each payload to read: 0 to WholePayload
-
-	WithPayload bool // equivalent to setting Payload to WholePayload
 }
 
 // messagesSQL reads a page of a queue's messages, which are stored in runs. It needs only the runs that straddle the
@@ -242,9 +240,6 @@ func (q *Queries) Messages(ctx context.Context, queue string, f MessagesFilter) 
 	}
 	if err := f.check(); err != nil {
 		return nil, "", err
-	}
-	if f.WithPayload {
-		f.Payload = WholePayload
 	}
 	var rows []rowWithTotal[Message]
 	if f.AsOf != nil {

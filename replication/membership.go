@@ -26,7 +26,6 @@ type membership struct {
 	// partitionCount is the number of the point's partitions; 1 without a group.
 	partitionCount int
 	inGroup        bool // the point has several partitions, or is single-active
-	staysAlone     bool // the subscriber reads without a group, and cannot follow if the point becomes one
 	// pointExisted reports whether the point existed before.
 	pointExisted                       bool
 	firstOffsetAtJoin, endOffsetAtJoin eventstore.Offset   // the stream's offset range at the time of joining
@@ -112,7 +111,7 @@ func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*memb
 		channel: j.Channel, epoch: j.Epoch, partitionCount: j.Partitions, pointExisted: !j.Created, firstOffsetAtJoin: j.First, endOffsetAtJoin: j.End,
 		pointGeneration: j.Generation, memberNumber: j.Joined, changes: make(chan struct{}, 1),
 		confirmsHandover: r.Handover, drainingLeases: map[int]eventstore.Position{}, keyPattern: normalizeKeyPattern(r.Pattern),
-		inGroup: j.Grouped, staysAlone: r.FixedGrouping && (!j.Grouped || r.Reader.Subscription != 0), // only a lone reader has an ID
+		inGroup: j.Grouped,
 	}
 	if m.filter, err = filterOf(j.Match); err == nil {
 		err = p.refreshMembers(ctx, []*membership{m}, nil)
@@ -366,8 +365,6 @@ func (m *membership) terminationError(cursors []cursorState) error {
 		return eventstore.NewError(eventstore.ChannelNotFound, "Stream %s was deleted.", m.stream)
 	case c.Generation == 0:
 		return eventstore.NewError(eventstore.PointNotFound, "Point %s of stream %s was deleted.", m.point, m.stream)
-	case c.Grouped && m.staysAlone:
-		return eventstore.NewError(eventstore.PointConflict, "Point %s has become a consumer group. Start this reader again, so that it joins the group.", m.point)
 	case c.Generation != m.pointGeneration:
 		return pointMovedError(m.point)
 	case !m.inGroup && c.Lease < m.memberNumber:

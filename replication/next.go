@@ -93,7 +93,6 @@ func (s *Subscription) tryNextBatch() (batch eventstore.StreamBatch, w waitCondi
 		batch = s.newBatch(nil, nil)
 		batch.Assigned = reassigned
 		batch.Held = s.leases()
-		batch.Partitions = partitionsOf(batch.Held)
 		return batch, waitCondition{hasResult: reassigned}, err
 	}
 	if s.membership != nil && s.membership.currentPauseReason() != s.reportedPauseReason {

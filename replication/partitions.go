@@ -49,7 +49,6 @@ func (s *Subscription) join(ctx context.Context) error {
 	s.subscribedReply.Filtered = m.filter != nil
 	s.subscribedReply.Paused = s.reportedPauseReason
 	s.subscribedReply.Leases = s.leases()
-	s.subscribedReply.Partitions = partitionsOf(s.subscribedReply.Leases)
 	s.subscribedReply.AutoCommit = s.enableAutoCommit
 	if s.inConsumerGroup() {
 		s.subscribedReply.PartitionCount = m.partitionCount

@@ -57,18 +57,13 @@ type TailConfig struct {
 	Linger time.Duration
 	// RetryEvery is the pause after an error that an operator has to solve. Default: 30 s.
 	RetryEvery time.Duration
-
-	// PublicationEvery is the former name of WatchEvery.
-	//
-	// Deprecated: Use WatchEvery.
-	PublicationEvery time.Duration
 }
 
 func (c TailConfig) withDefaults() TailConfig {
 	c.Decoder = cmp.Or(c.Decoder, PgOutput)
 	c.StatusEvery = cmp.Or(c.StatusEvery, 10*time.Second)
 	c.Silence = cmp.Or(c.Silence, 30*time.Second)
-	c.WatchEvery = cmp.Or(c.WatchEvery, c.PublicationEvery, 2*time.Second)
+	c.WatchEvery = cmp.Or(c.WatchEvery, 2*time.Second)
 	c.Linger = cmp.Or(c.Linger, time.Minute)
 	c.RetryEvery = cmp.Or(c.RetryEvery, 30*time.Second)
 	c.Logger = cmp.Or(c.Logger, slog.Default())

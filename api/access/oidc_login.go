@@ -22,15 +22,10 @@ import (
 // LogIn holds the secrets of an OIDC login in progress.
 type LogIn struct{ State, Nonce, Verifier string }
 
-// IssuerPage starts an OIDC login and returns the authorization URL. back is the redirect URI.
-func (g *Guard) IssuerPage(back string) (page string, l LogIn, err error) {
-	return g.IssuerPageWithout(back, "")
-}
-
-// IssuerPageWithout starts an OIDC login and returns the authorization URL, omitting the given scope from the default
+// IssuerPage starts an OIDC login and returns the authorization URL, omitting the given scope from the default
 // scopes. This is needed when an issuer advertises a scope that only other clients may request. back is the redirect
 // URI.
-func (g *Guard) IssuerPageWithout(back, scope string) (page string, l LogIn, err error) {
+func (g *Guard) IssuerPage(back, scope string) (page string, l LogIn, err error) {
 	client, err := g.oauthConfig(back)
 	if err != nil {
 		return "", l, err

@@ -177,13 +177,6 @@ GET /v1/overview: operator auditor configure publish consume cancel recover read
 GET /v1/doctor: operator auditor
 POST /v1/views/verify: operator auditor
 POST /v1/views/rebuild: operator
-POST /v1/replays: operator
-GET /v1/replays: operator auditor
-GET /v1/replays/{id}: operator auditor configure publish consume cancel recover read
-POST /v1/replays/{id}/resume: operator auditor configure publish consume cancel recover read
-POST /v1/projections/verify: operator auditor
-POST /v1/projections/rebuild: operator
-GET /healthz: operator auditor configure publish consume cancel recover read anonymous
 GET /livez: operator auditor configure publish consume cancel recover read anonymous
 GET /readyz: operator auditor configure publish consume cancel recover read anonymous
 GET /metrics: operator auditor configure publish consume cancel recover read
@@ -216,7 +209,7 @@ func TestRolesAndRoutes_Long(t *testing.T) {
 		require.NotZero(t, needs[route], "%s needs a right", route)
 		method, template, _ := strings.Cut(route, " ")
 		body := ""
-		if route == "PUT /v1/links" || route == "POST /v1/republishes" || route == "POST /v1/replays" {
+		if route == "PUT /v1/links" || route == "POST /v1/republishes" {
 			body = `{"source":"mine","target":"other"}`
 		}
 		for name, s := range sites {

@@ -18,14 +18,13 @@ import (
 
 // withoutActor lists the routes, other than GET, that append no event with their caller, and why.
 var withoutActor = map[string]string{
-	"POST /v1/find":               "only reads",
-	"POST /v1/reconcile":          "only reads",
-	"POST /v1/config/plan":        "only reads",
-	"POST /v1/log/verify":         "only reads",
-	"POST /v1/views/verify":       "only reads",
-	"POST /v1/projections/verify": "only reads",
-	"POST /v1/tickets":            "a ticket lasts 30 seconds and adds no right; what is done with it is recorded under its user",
-	"POST /v1/log/seal":           "only brings forward a seal that the broker would make anyway, so log.sealed has the actor leat",
+	"POST /v1/find":         "only reads",
+	"POST /v1/reconcile":    "only reads",
+	"POST /v1/config/plan":  "only reads",
+	"POST /v1/log/verify":   "only reads",
+	"POST /v1/views/verify": "only reads",
+	"POST /v1/tickets":      "a ticket lasts 30 seconds and adds no right; what is done with it is recorded under its user",
+	"POST /v1/log/seal":     "only brings forward a seal that the broker would make anyway, so log.sealed has the actor leat",
 	"POST /v1/log/archive/takeover": "the role of a copy belongs to its database, and not to the log, which the original shares. " +
 		"The archive's manifest records the new owner, and the broker's output names the caller",
 }
@@ -109,11 +108,9 @@ func (c *actorCheck) queues() {
 	link := "/v1/links/" + read[api.Link](c.records("link.declared", "PUT /v1/links", `{"source":"q","target":"linked"}`)).ID.String()
 	c.records("link.altered", "PATCH "+link, `{"enabled":false}`)
 	c.records("link.deleted", "DELETE "+link, "")
-	for _, routes := range []string{"/v1/republishes", "/v1/replays"} {
-		republish := read[api.Republish](c.records("republish.started", "POST "+routes, `{"source":"q","target":"linked"}`))
-		c.sql(`update leat.republishes set finished = false`) // as after an interruption
-		c.records("republish.resumed", fmt.Sprintf("POST %s/%d/resume", routes, republish.ID), "")
-	}
+	republish := read[api.Republish](c.records("republish.started", "POST /v1/republishes", `{"source":"q","target":"linked"}`))
+	c.sql(`update leat.republishes set finished = false`) // as after an interruption
+	c.records("republish.resumed", fmt.Sprintf("POST /v1/republishes/%d/resume", republish.ID), "")
 	c.records("channel.deleted", "DELETE /v1/channels/linked?force=true", "")
 }
 
@@ -198,7 +195,6 @@ func (c *actorCheck) administration() {
 	c.records("projection.started", projection+"start", "")
 	c.records("projection.rebuild_started", projection+"rebuild", "")
 	c.records("views.rebuild_started", "POST /v1/views/rebuild?wait=1m", "")
-	c.records("views.rebuild_started", "POST /v1/projections/rebuild?wait=1m", "")
 }
 
 func (c *actorCheck) users() {

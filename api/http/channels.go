@@ -23,8 +23,7 @@ var listChannelsDoc = operation{
 		queryParameter[string]("kind", "only channels of this kind: queue, stream or exchange"),
 		queryParameter[string]("sort", "name (the default); dead: most dead letters first; ready: most ready messages first; oldest: oldest ready message first"),
 		queryParameter[bool]("rates", "whether each channel has its recent messages per second; default false")),
-	addedLater: []string{"rates"},
-	responses:  okResponses[api.ChannelList]("All channels on which the user has any right, or a page of them."),
+	responses: okResponses[api.ChannelList]("All channels on which the user has any right, or a page of them."),
 }
 
 func (s *server) listChannels(c *call) error {

@@ -239,8 +239,6 @@ func callAllRoutes(t *testing.T, rewrite func(c *contract, method, path, body st
 	call(422, "POST", "/v1/log/verify?expect=7&cursor=x", "")
 	call(200, "POST", "/v1/views/verify", "")
 	call(200, "POST", "/v1/views/rebuild", "")
-	call(200, "POST", "/v1/projections/verify", "")
-	call(200, "POST", "/v1/projections/rebuild", "")
 	for _, path := range []string{"/v1/channels", "/v1/channels/q", "/v1/queues/q/messages", "/v1/queues/q/dead-letters", "/v1/messages/" + id} {
 		call(200, "GET", path+"?asOf="+id, "")
 		call(409, "GET", path+"?asOf=99999999", "")
@@ -368,11 +366,6 @@ func callAllRoutes(t *testing.T, rewrite func(c *contract, method, path, body st
 	call(404, "GET", "/v1/republishes/1", "")
 	call(200, "POST", "/v1/republishes/"+republished+"/resume", "")
 	call(404, "POST", "/v1/republishes/x/resume", "")
-	call(200, "POST", "/v1/replays", `{"source":"q","target":"s","dryRun":true}`)
-	require.Contains(t, string(call(200, "GET", "/v1/replays", "").body), `{"replays":[{"id":`+republished)
-	call(200, "GET", "/v1/replays/"+republished, "")
-	call(200, "POST", "/v1/replays/"+republished+"/resume", "")
-	require.EqualValues(t, "replay_not_found", read[api.Problem](call(404, "GET", "/v1/replays/1", "")).Code)
 	call(200, "POST", "/v1/find", `{"routingKey":"k","headers":{"h":"1"},"channels":"q.#","from":1}`)
 	call(400, "POST", "/v1/find", `{"channels":"q"}`)
 	call(404, "POST", "/v1/find", `{"channels":"nowhere","dedupId":"x"}`)
@@ -405,7 +398,7 @@ func callAllRoutes(t *testing.T, rewrite func(c *contract, method, path, body st
 	call(204, "DELETE", "/v1/users/bob", "")
 	call(404, "DELETE", "/v1/users/bob", "")
 	call(201, "POST", "/v1/tickets", "")
-	for _, path := range []string{"/livez", "/healthz", "/readyz", "/readyz?verbose", "/openapi.json", "/metrics"} {
+	for _, path := range []string{"/livez", "/readyz", "/readyz?verbose", "/openapi.json", "/metrics"} {
 		call(200, "GET", path, "")
 	}
 	for _, operation := range c.operations() {
@@ -564,4 +557,35 @@ func TestPolicyFieldsMatchTheDatabase(t *testing.T) {
 		require.ElementsMatch(t, columns, stored, of)
 		s.must(204, "DELETE", "/v1/channels/c", "")
 	}
+}
+
+// A client that was generated from the last release's document requires these fields. One from today's must not, so that the
+// next release can remove them.
+func TestDeprecatedFieldsAreSentButOptional(t *testing.T) {
+	t.Parallel()
+	var document struct {
+		Components struct {
+			Schemas map[string]struct {
+				Required   []string
+				Properties map[string]struct{ Deprecated bool }
+			}
+		}
+	}
+	require.NoError(t, json.Unmarshal(httpapi.Document("test"), &document))
+	sent, err := api.Marshal([]any{
+		api.Counts{}, api.Point{}, api.Latencies{}, api.Projection{}, api.Broker{}, api.RebuildResult{}, api.AssignedFrameOf(nil),
+	})
+	require.NoError(t, err)
+	var deprecated []string
+	for _, schema := range document.Components.Schemas {
+		for name, property := range schema.Properties {
+			if property.Deprecated {
+				deprecated = append(deprecated, name)
+				require.NotContains(t, schema.Required, name)
+				require.Contains(t, string(sent), `"`+name+`":`)
+			}
+		}
+	}
+	slices.Sort(deprecated)
+	require.Equal(t, []string{"age", "lag", "max", "oldestReadyAge", "p50", "p90", "p99", "partitions", "tail", "took"}, slices.Compact(deprecated))
 }

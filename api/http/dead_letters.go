@@ -53,8 +53,7 @@ var groupDeadLettersDoc = operation{
 		queryParameter[string]("by", "reason (the default); cause: divides the groups by values that repeat, such as status codes; errorClass: ignores the details; routingKey: divides the groups by routing key, too"),
 		queryParameter[int]("limit", "maximum number of groups, 1 to 1000; default 100"),
 		queryParameter[string]("like", "id of a dead letter: only its group, which decides the channel; excludes reason and errorClass")),
-	addedLater: []string{"like"},
-	responses:  okResponses[api.DeadLetterGroups]("The groups."),
+	responses: okResponses[api.DeadLetterGroups]("The groups."),
 }
 
 func (s *server) groupDeadLetters(c *call) (err error) {

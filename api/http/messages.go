@@ -75,9 +75,8 @@ func (s *server) alterMessage(c *call) error {
 
 var cancelMessageDoc = operation{
 	id: "cancelMessage", summary: "Cancel a ready or delayed message, or with inFlight a running one: it leaves its queue; the log keeps it",
-	query:      []parameter{queryParameter[bool]("inFlight", "also cancel the message if it is in flight, and revoke its lease; no retry or dead letter follows; default false")},
-	addedLater: []string{"inFlight"},
-	responses:  []responseSpec{{status: http.StatusNoContent, doc: "The message has left the queue."}},
+	query:     []parameter{queryParameter[bool]("inFlight", "also cancel the message if it is in flight, and revoke its lease; no retry or dead letter follows; default false")},
+	responses: []responseSpec{{status: http.StatusNoContent, doc: "The message has left the queue."}},
 }
 
 func (s *server) cancelMessage(c *call) error {

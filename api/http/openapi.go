@@ -99,7 +99,6 @@ func (r route) openAPIOperation(registry huma.Registry) *huma.Operation {
 		Path:        r.path,
 		Summary:     r.op.summary,
 		Description: r.op.description,
-		Deprecated:  r.op.deprecated,
 		Tags:        []string{openAPITagOf(r.path)},
 		Parameters:  r.parameters(registry),
 		Responses:   map[string]*huma.Response{},
@@ -168,10 +167,6 @@ func (r route) parameters(registry huma.Registry) (list []*huma.Param) {
 	}
 	list = append(list, parameter{"Leat-Client", reflect.TypeFor[string](), "name of the client in the log, after the name of the user; default: the remote host"}.
 		openAPIParam(registry, "header"))
-	// Generated clients take parameters by position, including headers.
-	slices.SortStableFunc(list, func(a, b *huma.Param) int {
-		return slices.Index(r.op.addedLater, a.Name) - slices.Index(r.op.addedLater, b.Name)
-	})
 	return list
 }
 

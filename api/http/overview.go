@@ -23,7 +23,6 @@ var getOverviewDoc = operation{
 	id: "getOverview", cacheable: true, summary: "Get what is stuck: firing alerts, the longest backlogs and consumer lag",
 	description: "A user who may not read all channels gets only what concerns their own.",
 	query:       []parameter{queryParameter[int]("limit", "maximum number of findings of each alert, and of entries in the other lists, 1 to 1000000; default 10")},
-	addedLater:  []string{"limit"},
 	responses:   okResponses[api.Overview]("The overview."),
 }
 

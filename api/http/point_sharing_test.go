@@ -183,28 +183,6 @@ func TestConfigurationSplitsAPoint_Long(t *testing.T) {
 	require.Equal(t, eventstore.ConfigRefused, s.call("POST", "/v1/config/apply", file(`"partitions":6`)).problem().Code)
 }
 
-// Up to 1.6.0, the Go client would stall or skip messages if its point became a group between two connections.
-func TestEarlierGoClientEndsWhenItsPointBecomesAGroup_Long(t *testing.T) {
-	t.Parallel()
-	s := setup(t)
-	s.declare("s", `{"kind":"stream"}`)
-	const path = "/v1/streams/s/subscribe?point=p&member=m"
-	conn := s.connect(path, nil)
-	again := path + "&reader=" + readFrame[api.SubscribedFrame](t, conn).Reader.String()
-	s.must(200, "PATCH", pointP, `{"partitions":2}`)
-	require.Equal(t, eventstore.PointConflict, readFrame[api.ErrorFrame](t, conn).Problem.Code)
-	require.Equal(t, eventstore.PointConflict, readFrame[api.ErrorFrame](t, s.connect(again, nil)).Problem.Code)
-
-	conn = s.connect(path, nil)
-	require.NotNil(t, readFrame[api.SubscribedFrame](t, conn).Leases, "after a restart")
-	s.must(200, "PATCH", pointP, `{"partitions":4}`)
-	var frame api.ErrorFrame
-	for frame.Type != api.FrameError {
-		frame = readFrame[api.ErrorFrame](t, conn)
-	}
-	require.Equal(t, eventstore.PointMoved, frame.Problem.Code, "a member follows")
-}
-
 // A member that reconnects may still be handling messages. The trigger is another member that asks at the moment of the join.
 func TestPartitionIsAssignedBeforeItIsHandedOver(t *testing.T) {
 	t.Parallel()

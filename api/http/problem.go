@@ -54,7 +54,6 @@ func (s *server) logAndBuildProblem(c *call, err error) (*api.Problem, time.Dura
 		p.Uncertain = true
 	}
 	p.Acked = c.ackResult
-	useLegacyErrorCode(c.r.URL.Path, p)
 	return p, retryAfter
 }
 

@@ -186,29 +186,23 @@ var listRepublishesDoc = operation{
 }
 
 func (s *server) listRepublishes(c *call) error {
-	page, err := s.republishPage(c)
-	if err != nil {
-		return err
-	}
-	return c.respond(http.StatusOK, page)
-}
-
-func (s *server) republishPage(c *call) (api.RepublishPage, error) {
 	q := &c.query
 	filter := queries.RepublishesFilter{Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit)}
 	if q.err != nil {
-		return api.RepublishPage{}, q.err
+		return q.err
 	}
 	republishes, next, err := s.Queries.Republishes(c.ctx(), filter)
 	if err != nil {
-		return api.RepublishPage{}, err
+		return err
 	}
 	page := api.RepublishPage{Republishes: make([]api.Republish, len(republishes)), NextCursor: c.cursorWithLogID(next)}
 	for i := range republishes {
 		page.Republishes[i] = republishOf(republishes[i])
 	}
-	page.Omitted, err = s.Queries.Pruned(c.ctx(), time.Time{}, time.Time{})
-	return page, err
+	if page.Omitted, err = s.Queries.Pruned(c.ctx(), time.Time{}, time.Time{}); err != nil {
+		return err
+	}
+	return c.respond(http.StatusOK, page)
 }
 
 var getRepublishDoc = operation{

@@ -11,7 +11,7 @@ import (
 )
 
 var configurationHistoryDoc = operation{
-	id: "getConfigurationHistory", summary: "List who changed what in the catalog, newest first", addedLater: []string{"since", "until"},
+	id: "getConfigurationHistory", summary: "List who changed what in the catalog, newest first",
 	description: "Only administrators and auditors see users, virtual hosts and tokens. A user who cannot read everything must name a channel on which it has a right, " +
 		"and sees the changes of that channel itself.",
 	query: append(withPagingParameters(

@@ -38,13 +38,11 @@ type operation struct {
 	query               []parameter
 	ignoresUnknownQuery bool // other query parameters are ignored, instead of refused
 	headers             []parameter
-	addedLater          []string   // parameters that are newer than the route, oldest first; the OpenAPI document lists them last
 	bodies              []bodySpec // one for each content type
 	responses           []responseSpec
 	webSocketFrameTypes []reflect.Type // WebSocket frame types to list in the OpenAPI document
 
 	inputClass priority.Class // decides how much of the input budget is open to the body
-	deprecated bool           // an alias for clients of an earlier release
 }
 
 // parameter is a query parameter or a header.

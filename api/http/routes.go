@@ -20,7 +20,7 @@ const (
 // a channel, the right on that channel is enough (route.channel). Routes that only need access.SignedIn do further
 // checks in their handlers.
 func (s *server) routes() []route { //nolint:funlen // a table is long, not complicated
-	return s.withAliases(append([]route{
+	return append([]route{
 		{get, "/v1/channels", access.SignedIn, s.listChannels, listChannelsDoc},
 		{put, "/v1/channels/{name}", access.Configure, s.declareChannel, declareChannelDoc},
 		{get, "/v1/channels/{name}", access.OnChannel, s.getChannel, getChannelDoc},
@@ -137,7 +137,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{post, "/v1/projections/{name}/rebuild", access.Operate, s.rebuildProjection, rebuildProjectionDoc},
 		{post, "/v1/projections/{name}/retry", access.Operate, s.projectionHandler((*async.Service).Retry), retryProjectionDoc},
 		{post, "/v1/projections/{name}/skip", access.Operate, s.projectionHandler((*async.Service).Skip), skipProjectionEventDoc},
-	}, s.userAndBrokerRoutes()...))
+	}, s.userAndBrokerRoutes()...)
 }
 
 // userAndBrokerRoutes returns the routes about users, and about the broker itself.

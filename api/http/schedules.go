@@ -15,9 +15,8 @@ import (
 
 var listSchedulesDoc = operation{
 	id: "listSchedules", cacheable: true, summary: "List schedules by name, with their next run times",
-	query:      []parameter{queryParameter[bool]("lastRun", "whether to look up how each schedule's last run has ended; default false")},
-	addedLater: []string{"lastRun"},
-	responses:  okResponses[api.ScheduleList]("The schedules of all channels that the user may publish to, or read."),
+	query:     []parameter{queryParameter[bool]("lastRun", "whether to look up how each schedule's last run has ended; default false")},
+	responses: okResponses[api.ScheduleList]("The schedules of all channels that the user may publish to, or read."),
 }
 
 func (s *server) listSchedules(c *call) error {

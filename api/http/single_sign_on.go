@@ -59,7 +59,7 @@ func (s *server) beginLogIn(c *call, back, next, without string) error {
 	if !isLocalPath(next) {
 		return invalidFieldError("next", "must be a path on this broker, such as /console")
 	}
-	page, try, err := s.Access.IssuerPageWithout(back, without)
+	page, try, err := s.Access.IssuerPage(back, without)
 	if err != nil {
 		return err
 	}

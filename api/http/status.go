@@ -80,10 +80,13 @@ func (s *server) getStatus(c *call) error {
 	for _, t := range s.Tasks.List() {
 		wire.Tasks = append(wire.Tasks, taskOf(t))
 	}
-	for i, b := range status.Brokers {
-		wire.Brokers[i] = api.Broker{ID: b.ID, Since: b.Since.UTC()}
+	tail := wire.Tail.Mode
+	if len(status.Brokers) > 1 { // the mode of other brokers is unknown, but all of them use LISTEN
+		tail = "notify"
 	}
-	fillLegacyTailFields(&wire)
+	for i, b := range status.Brokers {
+		wire.Brokers[i] = api.Broker{ID: b.ID, Since: b.Since.UTC(), Tail: tail}
+	}
 	for i, n := range status.Sessions {
 		wire.Sessions[i] = api.Sessions{Application: n.Application, Count: n.Count}
 	}

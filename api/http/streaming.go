@@ -323,7 +323,7 @@ func startAfterEventID(id string) (eventstore.Start, error) {
 func (f *sse) heartbeatOrAssignment(b []byte, batch *eventstore.StreamBatch) []byte {
 	if batch.Assigned {
 		b = append(b, "event: assigned\ndata: "...)
-		frame := api.AssignedFrame{Type: api.FrameAssigned, Leases: append([]eventstore.Lease{}, batch.Held...), Partitions: batch.Partitions}
+		frame := api.AssignedFrameOf(batch.Held)
 		return append(appendJSON(b, frame), "\n\n"...)
 	}
 	b = append(b, ": heartbeat\n"...)

@@ -34,8 +34,7 @@ var subscribeDoc = operation{
 		ticketParameter,
 		queryParameter[bool]("heartbeatFrames", "whether each heartbeat of Server-Sent Events or NDJSON is a HeartbeatFrame, as over a WebSocket. Its next says where to resume after messages that do not match key"),
 	},
-	headers:    []parameter{headerParameter[string]("Last-Event-ID", "not for WebSockets: id of the event after which to continue, instead of from and epoch; browsers send it")},
-	addedLater: []string{"heartbeatFrames"},
+	headers: []parameter{headerParameter[string]("Last-Event-ID", "not for WebSockets: id of the event after which to continue, instead of from and epoch; browsers send it")},
 	responses: []responseSpec{
 		{http.StatusSwitchingProtocols, "A WebSocket that carries frames.", nil, ""},
 		{http.StatusOK, "A streaming response, in the format that Accept asks for. The default is NDJSON.", nil, ndjsonType},
@@ -190,8 +189,6 @@ func subscribeRequest(c *call) (eventstore.SubscribeRequest, error) {
 		Handover:   q.boolean("handover", false),
 
 		WindowBytes: int(q.numberUpTo("windowBytes", math.MaxInt32)),
-		// Up to 1.6.0, the Go client misreads a group's frames if its first connection had no group. It sets no User-Agent.
-		FixedGrouping: strings.HasPrefix(c.r.UserAgent(), "Go-http-client/"),
 	}
 	if _, err := eventstore.ParsePattern(request.Pattern); err != nil {
 		q.addParseError("key", err)

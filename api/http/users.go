@@ -14,9 +14,8 @@ import (
 
 var listUsersDoc = operation{
 	id: "listUsers", summary: "List users by name",
-	query:      []parameter{asOfParameter()},
-	addedLater: []string{"asOf"},
-	responses:  okResponses[api.UserList]("All users."),
+	query:     []parameter{asOfParameter()},
+	responses: okResponses[api.UserList]("All users."),
 }
 
 func (s *server) listUsers(c *call) error {

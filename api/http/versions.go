@@ -35,7 +35,6 @@ func (s *server) listStreamKeys(c *call) error {
 
 var readKeyDoc = operation{
 	id: "readKey", summary: "Read the version and the messages of one routing key in a versioned stream", highTraffic: true,
-	addedLater: []string{"asOf"},
 	query: []parameter{
 		queryParameter[int64]("from", "version of the page's first message; default: the oldest, or the newest with backwards"),
 		queryParameter[bool]("backwards", "newest first; default false"),

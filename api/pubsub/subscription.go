@@ -246,7 +246,7 @@ type Received struct {
 	Topic      string
 	RoutingKey string
 	api.Content
-	Log             domain.LogID // to which the IDs belong; "" if the broker is older than 1.5.0
+	Log             domain.LogID // to which the IDs belong
 	MessageID       domain.MessageID
 	OriginMessageID domain.MessageID
 	CausedBy        []domain.MessageID

@@ -289,9 +289,6 @@ func (b *broker) endSessions(ctx context.Context) {
 
 // prepareDatabase makes the database ready for the first request.
 func (b *broker) prepareDatabase(ctx context.Context, config Config) error {
-	if durable := config.Durable; durable != nil && !*durable {
-		b.logger.Warn("--durable-views=false has no effect: the queue views always survive a crash of PostgreSQL")
-	}
 	if warning, err := untestedPostgresWarning(ctx, b.pool); err != nil {
 		return fmt.Errorf("read the version of PostgreSQL: %w", err)
 	} else if warning != "" {

@@ -62,7 +62,6 @@ type Config struct {
 	NoSeal          bool            // disables the hash-chaining of the log that a signing key turns on by default
 	SigningKey      string          // checkpoint key file; default signing.key in Data, created with a new private PostgreSQL
 	Idle            bool            // leave the projections to other brokers of the database
-	Durable         *bool           // has no effect: the queue views always survive a crash of PostgreSQL
 	Serving         func()          // called when the broker starts serving requests; default: none
 	Logger          *slog.Logger    // default slog.Default()
 	Version         string          // version in the status; default dev

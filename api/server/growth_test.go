@@ -142,7 +142,7 @@ func exceptions(t *testing.T) map[string][]string {
 func TestTourTakesEveryRoute(t *testing.T) {
 	t.Parallel()
 	var document struct {
-		Paths map[string]map[string]struct{ Deprecated bool }
+		Paths map[string]map[string]any
 	}
 	require.NoError(t, json.Unmarshal(httpapi.Document("test"), &document))
 	require.NotEmpty(t, document.Paths)
@@ -156,9 +156,9 @@ func TestTourTakesEveryRoute(t *testing.T) {
 	}
 	for _, path := range slices.Sorted(maps.Keys(document.Paths)) {
 		pattern := regexp.MustCompile(`\\\{\w+\\\}`).ReplaceAllString(regexp.QuoteMeta(path), `[^/? ]+`)
-		for method, operation := range document.Paths[path] {
+		for method := range document.Paths[path] {
 			route := regexp.MustCompile(`(?i)^` + method + " " + pattern + `([? ]|$)`)
-			taken := operation.Deprecated || slices.ContainsFunc(requests, route.MatchString) // a deprecated alias needs no step: it shares its successor's handler
+			taken := slices.ContainsFunc(requests, route.MatchString)
 			assert.True(t, taken, "testdata/tour.txt has no step for %s %s", strings.ToUpper(method), path)
 		}
 	}

@@ -221,7 +221,7 @@ func TestOverloadRefusesOnlyNewWork(t *testing.T) {
 	const publish = `"publish":[{"channel":"q","messages":[{"payload":1}]}]`
 	for name, fill := range map[string]func(*budget.Account) error{
 		"bytes": func(a *budget.Account) error { return a.Take(1 << 10) },
-		"count": (*budget.Account).CountPublish,
+		"count": func(a *budget.Account) error { return a.CountPublishTo("") },
 	} {
 		input := budget.New(1 << 20)
 		url := b.serveWith(httpapi.Config{Budget: input})

@@ -53,7 +53,7 @@ func TestHungConsumers(t *testing.T) {
 		require.Equal(t, []string{"3"}, payloads(p.take(1)))
 	})
 
-	t.Run("messages that were taken do not return to an older client", func(t *testing.T) {
+	t.Run("messages that were taken do not return to a client that sends no working frames", func(t *testing.T) {
 		p, held := hang("taken", "")
 		_, err := operator.broker.Release(t.Context(), commands.SettleRequest{Queue: "taken", Receipts: []string{held[0].Receipt, held[1].Receipt}})
 		require.NoError(t, err)

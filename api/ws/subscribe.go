@@ -41,7 +41,6 @@ func (h *subscribeHandler) run(ctx context.Context, s *session) error {
 		return err
 	}
 	defer subscription.Close()
-	subscription = withOptionalLeases(subscription)
 	at := subscription.Subscribed()
 	h.active.Store(&activeSubscription{subscription, at.Next.Epoch})
 	frame := api.SubscribedFrameOf(at)
@@ -63,8 +62,7 @@ func (h *subscribeHandler) run(ctx context.Context, s *session) error {
 // sendBatch sends a batch of the subscription.
 func sendBatch(ctx context.Context, s *session, batch *eventstore.StreamBatch) error {
 	if batch.Assigned {
-		leases := append([]eventstore.Lease{}, batch.Held...)
-		if err := s.send(ctx, api.AssignedFrame{Type: api.FrameAssigned, Leases: leases, Partitions: batch.Partitions}); err != nil {
+		if err := s.send(ctx, api.AssignedFrameOf(batch.Held)); err != nil {
 			return err
 		}
 	}

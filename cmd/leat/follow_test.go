@@ -25,7 +25,7 @@ const exitOK, exitFailed, exitDifferent, exitNothing, exitRefused = 0, 1, 3, 4, 
 func TestFollowOneMessage(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.BorrowURL(t)
-	broker := clitest.ServeProgram(t, "--database-url", database, "--durable-views", "--log-level", "debug")
+	broker := clitest.ServeProgram(t, "--database-url", database, "--log-level", "debug")
 
 	// The ID by which the status and the console name a broker shows its host.
 	host, err := os.Hostname()
@@ -94,10 +94,6 @@ func TestFollowOneMessage(t *testing.T) {
 	require.EqualValues(t, 2, clitest.Value[api.RebuildResult](broker, "rebuild").Messages)
 	onDatabase := clitest.Command(t.Context(), "", "verify", "--database-url", database)
 	require.Equal(t, exitOK, onDatabase.Code, onDatabase.Errs)
-	var persistence string
-	require.NoError(t, pool.QueryRow(t.Context(),
-		`select string_agg(distinct relpersistence::text, '') from pg_class where relname in ('queue_runs', 'lanes', 'views_alive')`).Scan(&persistence))
-	require.Equal(t, "p", persistence, "--durable-views")
 
 	// A corrupted view is detected, both through the broker and directly on the database.
 	_, err = pool.Exec(t.Context(), `update leat.queue_runs set deliveries = 77 where state = 3`)

@@ -8,7 +8,7 @@ import (
 )
 
 // LogID identifies a log with 16 hexadecimal digits. Message IDs, positions, offsets and receipts only have a meaning
-// in their own log. A copy of a database has the ID of its original. "" means unknown, as with brokers before 1.5.0.
+// in their own log. A copy of a database has the ID of its original. "" means unknown.
 type LogID string
 
 var errNotLogID = errors.New("must be the ID of a log: 16 hexadecimal digits, as leat status shows them")

@@ -195,8 +195,6 @@ type SubscribeRequest struct {
 	// Reader identifies the subscriber's previous connection, so that it can still commit the messages that it received
 	// there.
 	Reader Reader
-	// FixedGrouping says that a subscriber that began without a group cannot continue in one. It then gets point_conflict.
-	FixedGrouping bool
 }
 
 // Subscribed says where a subscription has begun.
@@ -219,8 +217,7 @@ type Subscribed struct {
 	// Leases are the partitions that this member has now. It is nil without a group.
 	Leases []Lease
 
-	Partitions     []int // partition numbers of the entries in Leases
-	PartitionCount int   // of the whole group; 0 without one
+	PartitionCount int // of the whole group; 0 without one
 
 	// Generation is the version of the replication point. It changes with each reset, skip, split or new filter, which
 	// ends the subscription.
@@ -245,8 +242,6 @@ type StreamBatch struct {
 	// member may already get messages of the partitions that this member has lost.
 	Assigned bool
 	Held     []Lease
-
-	Partitions []int // partition numbers of the leases in Held
 
 	Paused string // why the point delivers no messages now
 	// WindowFull is set in one heartbeat, when SubscribeRequest.WindowBytes is first reached. A subscriber that acks only

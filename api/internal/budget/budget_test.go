@@ -102,11 +102,11 @@ func TestPublishesAreCountedApartFromTheirBytes(t *testing.T) {
 	t.Parallel()
 	pool := budget.New(0)
 	for range 6144 {
-		require.NoError(t, new(pool.Account()).CountPublish())
+		require.NoError(t, new(pool.Account()).CountPublishTo(""))
 	}
 	for range 2 {
 		refused := pool.Account()
-		require.ErrorIs(t, refused.CountPublish(), budget.ErrExhausted)
+		require.ErrorIs(t, refused.CountPublishTo(""), budget.ErrExhausted)
 		refused.Close()
 	}
 	require.Zero(t, pool.Used())

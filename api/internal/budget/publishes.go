@@ -24,9 +24,6 @@ type channelLoad struct {
 	bytes atomic.Int64
 }
 
-// CountPublish is like CountPublishTo, for a request that is not for one channel. It gets no reserve.
-func (a *Account) CountPublish() error { return a.CountPublishTo("") }
-
 // CountPublishTo counts the account as one waiting publish until it is closed, or returns ErrExhausted. If the channel is quiet,
 // the account may use the reserve of priority.QuietPublish, both in the count and for its bytes.
 func (a *Account) CountPublishTo(channel string) error {

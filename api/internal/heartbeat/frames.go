@@ -9,8 +9,7 @@ package heartbeat
 import "net/http"
 
 const (
-	// Header is the request header with which a client accepts frames. Its value is "true". Its name does not begin with
-	// Leat-, because a publish of a raw body refuses such headers unless it knows them, which older brokers do not.
+	// Header is the request header with which a client accepts frames. Its value is "true".
 	Header = "Accept-Heartbeats"
 	// ContentType marks a response that consists of frames.
 	ContentType = "application/vnd.leat.frames"

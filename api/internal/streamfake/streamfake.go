@@ -204,9 +204,6 @@ func (u *Subscription) takeBatch() (batch eventstore.StreamBatch, ready bool, ch
 	batch.Assigned = u.assignmentChanged
 	batch.Held = u.leases
 	u.assignmentChanged = false
-	for _, lease := range batch.Held {
-		batch.Partitions = append(batch.Partitions, lease.Partition)
-	}
 	batch.Next = eventstore.StreamPosition{Epoch: u.stream.epoch, Offset: u.nextOffset}
 	batch.End = end
 	return batch, len(batch.Messages) > 0 || batch.Assigned, u.stream.changed

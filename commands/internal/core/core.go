@@ -31,7 +31,6 @@ type Env struct {
 	Traces   *telemetry.Traces
 	Metrics  *telemetry.Metrics
 
-	DB       stmt.Querier // Pool, or the caller's transaction in methods such as AckTx
 	Channels *ChannelCache
 	Workers  *batch.Workers // goroutine pool for batches and dispatchers
 	Alarm    *Alarm
@@ -43,7 +42,6 @@ type Env struct {
 
 // Open initializes an Env whose configuration fields are set.
 func Open(e *Env) *Env {
-	e.DB = e.Pool
 	e.Channels = NewChannelCache()
 	e.Stopping = make(chan struct{})
 	e.Workers = batch.NewWorkers(e.Stopping)

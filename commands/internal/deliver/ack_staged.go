@@ -80,7 +80,7 @@ func (dl *Deliverer) AckIn(ctx context.Context, tx pgx.Tx, req SettleRequest) (r
 	result, err = dl.buildSettleResult(ctx, a.job.settlement, a.job.statuses, a.job.position, outcomeAcked)
 	if err == nil && len(result.Failed) > 0 { // the cached queue ID may be stale, so look it up again
 		dl.env.Channels.Forget(req.Queue)
-		if now, err := dl.env.Channels.FindQueue(ctx, dl.env.DB, req.Queue); err != nil {
+		if now, err := dl.env.Channels.FindQueue(ctx, dl.env.Pool, req.Queue); err != nil {
 			return result, nil, err
 		} else if now.ID != a.job.channel.ID {
 			return dl.AckIn(ctx, tx, req)

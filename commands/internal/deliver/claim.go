@@ -46,7 +46,7 @@ const claimedColumns = `c.request, c.delivery, c.lease_until, c.message_id, c.or
 
 const claimSQL = `-- commands.claim
 select ` + claimedColumns + `
-from leat_core.claim($1, $2, $3, $4, $5, $6, $7, $8) c`
+from leat_core.claim($1, $2, $3, $4, $5, $6, $7, may_stay_open => false) c`
 
 const settledPositionSQL = `-- commands.settledPosition
 select leat_core.settled_position()`
@@ -77,7 +77,7 @@ func (w *waiter) consumerArg() pgtype.Text {
 
 // statements returns the statements that deliver messages to the waiters. They omit large payloads, which
 // completeDeliveries loads later.
-func (c *claimJob) statements(mayStayOpen bool) (statements []stmt.Statement) {
+func (c *claimJob) statements() (statements []stmt.Statement) {
 	var requests claimRequests
 	requests.add(c.waiters)
 	var keys []string // nil becomes null, which means any key
@@ -89,7 +89,7 @@ func (c *claimJob) statements(mayStayOpen bool) (statements []stmt.Statement) {
 	}
 	return append(statements, stmt.Statement{
 		SQL:  claimSQL,
-		Args: []any{c.channel.ID, requests.wants, requests.leases, requests.consumers, keys, c.scanStart.array(), c.roundRobinQuantum, mayStayOpen},
+		Args: []any{c.channel.ID, requests.wants, requests.leases, requests.consumers, keys, c.scanStart.array(), c.roundRobinQuantum},
 		Read: c.scan,
 	})
 }
@@ -104,7 +104,7 @@ func (c *claimJob) completeDeliveries(ctx context.Context, dl *Deliverer, err er
 		discardDeliveries(c.waiters)
 		return eventstore.FromPg(err)
 	}
-	err = errors.Join(c.fillPublishedTo(ctx, dl), readLargePayloads(ctx, dl.env.DB, c.waiters))
+	err = errors.Join(c.fillPublishedTo(ctx, dl), readLargePayloads(ctx, dl.env.Pool, c.waiters))
 	for _, w := range c.waiters {
 		w.dropUnloadedDeliveries(err != nil)
 	}
@@ -136,7 +136,7 @@ func (c *claimJob) fillPublishedTo(ctx context.Context, dl *Deliverer) (err erro
 	for _, w := range c.waiters {
 		for i := range w.deliveries {
 			if d := &w.deliveries[i]; d.sourceChannelID != 0 && err == nil {
-				d.PublishedTo, err = dl.env.Channels.NameOf(ctx, dl.env.DB, d.sourceChannelID)
+				d.PublishedTo, err = dl.env.Channels.NameOf(ctx, dl.env.Pool, d.sourceChannelID)
 			}
 		}
 	}

@@ -115,5 +115,5 @@ func (dl *Deliverer) releaseWithoutOutcomes(
 		statuses []receiptStatus
 		position eventstore.Position
 	)
-	return stmt.QueryRow(ctx, dl.env.DB, releaseSQL, []any{queue, deliveries, messages, actor, stmt.Interval(0)}, &statuses, &position)
+	return stmt.QueryRow(ctx, dl.env.Pool, releaseSQL, []any{queue, deliveries, messages, actor, stmt.Interval(0)}, &statuses, &position)
 }

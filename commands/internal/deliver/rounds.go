@@ -184,7 +184,7 @@ func (r *round) separateClaimStatements(claims []*roundClaim, timeout []any, clo
 		if c.isFullScan() || i == 0 && needsTimeouts || i > 0 && claims[i-1].isFullScan() {
 			statements = append(statements, stmt.OneRow(setClaimTimeoutsSQL, timeout, &clock[i], nil, nil))
 		}
-		for _, s := range c.statements(false) {
+		for _, s := range c.statements() {
 			statements = append(statements, s.OnError(func() { r.culprit = &c.evicted }))
 		}
 	}

@@ -91,7 +91,7 @@ func (d *dispatcher) claimInOwnTransaction(job *claimJob) error {
 	dl.slowClaimSlots <- struct{}{}
 	defer func() { <-dl.slowClaimSlots }()
 	var scanBegan, scanEnded time.Time
-	statements := job.statements(false)
+	statements := job.statements()
 	if job.timing.mayBeSlow {
 		statements = append(statements, stmt.OneRow(claimEndSQL, nil, &scanBegan, &scanEnded))
 	}

@@ -58,7 +58,7 @@ func (dl *Deliverer) prepareSettle(ctx context.Context, req SettleRequest) (sett
 	if err != nil {
 		return settlement{}, err
 	}
-	s.channel, err = dl.env.Channels.FindQueue(ctx, dl.env.DB, req.Queue)
+	s.channel, err = dl.env.Channels.FindQueue(ctx, dl.env.Pool, req.Queue)
 	return s, err
 }
 
@@ -114,7 +114,7 @@ func (dl *Deliverer) settleByName(
 	result, err := run(s)
 	if core.IsGone(err) {
 		dl.env.Channels.Forget(req.Queue)
-		if s.channel, err = dl.env.Channels.FindQueue(ctx, dl.env.DB, req.Queue); err != nil {
+		if s.channel, err = dl.env.Channels.FindQueue(ctx, dl.env.Pool, req.Queue); err != nil {
 			return SettleResult{}, err
 		}
 		result, err = run(s)
@@ -151,7 +151,7 @@ func (dl *Deliverer) buildSettleResult(
 	// A consumer's context has no deadline. If its settlement hung on a silent connection, its messages would stay in flight forever.
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()
-	rows, err := dl.env.DB.Query(ctx, receiptOutcomesSQL, s.channel.ID, deliveries, messages)
+	rows, err := dl.env.Pool.Query(ctx, receiptOutcomesSQL, s.channel.ID, deliveries, messages)
 	if err != nil {
 		return result, stmt.MaybeExecuted(err)
 	}

@@ -29,9 +29,6 @@ func (j *settleJob) Size() (items, weight int) { return len(j.receipts) + settle
 func (dl *Deliverer) settle(ctx context.Context, j *settleJob, sql string, args []any, targets ...any) error {
 	deliveries, messages := receiptColumns(j.receipts)
 	j.statement = stmt.OneRow(sql, append([]any{j.queue, deliveries, messages}, args...), append([]any{&j.statuses, &j.position}, targets...)...)
-	if dl.env.DB != stmt.Querier(dl.env.Pool) { // the caller's transaction
-		return stmt.Run(ctx, dl.env.DB, j.statement)
-	}
 	err := dl.rounds.Submit(ctx, j)
 	if mustRetryBlocked(err) || err == nil && j.evicted {
 		return dl.retryBlocked(ctx, j.queue, j, err)

@@ -134,7 +134,7 @@ ArchivedRange = TypedDict(
 class AssignedFrame(TypedDict):
     leases: list[str]
     """all partitions that the member has now; other members get the messages of all other partitions"""
-    partitions: list[int]
+    partitions: NotRequired[list[int]]
     """deprecated: use leases"""
     type: Literal["assigned"]
 
@@ -185,10 +185,8 @@ class Backlog(TypedDict):
 class Broker(TypedDict):
     id: str
     """the host name and a random part; new at each start"""
-    reason: NotRequired[str]
-    """deprecated: use tail.reason in that broker's status"""
     since: str
-    tail: Literal["wal", "notify"]
+    tail: NotRequired[Literal["wal", "notify"]]
     """deprecated: use tail.mode in that broker's status"""
 
 
@@ -601,7 +599,7 @@ class Counts(TypedDict):
     inFlight: int
     oldestInFlightSeconds: float
     """time since the oldest delivery that is not settled; 0 if no message is in flight"""
-    oldestReadyAge: str
+    oldestReadyAge: NotRequired[str]
     """deprecated: use oldestReadySeconds"""
     oldestReadySeconds: float
     """time since the oldest ready message was published; 0 if no message is ready"""
@@ -1281,16 +1279,16 @@ class KeyVersion(TypedDict):
 class Latencies(TypedDict):
     count: int
     """number of messages; 0: there are no percentiles"""
-    max: str
+    max: NotRequired[str]
     """deprecated: use maxSeconds"""
     maxSeconds: float
-    p50: str
+    p50: NotRequired[str]
     """deprecated: use p50Seconds"""
     p50Seconds: float
-    p90: str
+    p90: NotRequired[str]
     """deprecated: use p90Seconds"""
     p90Seconds: float
-    p99: str
+    p99: NotRequired[str]
     """deprecated: use p99Seconds"""
     p99Seconds: float
 
@@ -1697,7 +1695,7 @@ class Plan(TypedDict):
 
 
 class Point(TypedDict):
-    age: str
+    age: NotRequired[str]
     """deprecated: use lagSeconds"""
     createdAt: str
     end: int
@@ -2080,7 +2078,7 @@ class Projection(TypedDict):
     """the event that the projection could not apply; it waits there until an operator calls retry or skip"""
     generation: int
     """number of this build; each rebuild makes a new generation"""
-    lag: str
+    lag: NotRequired[str]
     """deprecated: use lagSeconds"""
     lagPositions: int
     """number of positions that the projection is behind the settled position"""
@@ -2245,7 +2243,7 @@ class Readiness(TypedDict):
 class RebuildResult(TypedDict):
     messages: int
     """number of messages in the queue views"""
-    took: str
+    took: NotRequired[str]
     """deprecated: use tookSeconds"""
     tookSeconds: float
 
@@ -2497,12 +2495,6 @@ class Remnant(TypedDict):
     kind: Literal["seal", "schedule", "declaration", "mirror", "relay", "statistics", "archive", "backup"]
     name: NotRequired[str]
     """of the schedule, declaration, mirror, relay or continuous archive; of a seal: the field that it keeps"""
-
-
-class ReplayPage(TypedDict):
-    nextCursor: NotRequired[str]
-    """absent on the last page"""
-    replays: list[Republish]
 
 Republish = TypedDict(
     "Republish",
@@ -3220,8 +3212,6 @@ class SubscribedFrame(TypedDict):
     """offset of the first message that may come"""
     partitionCount: NotRequired[int]
     """number of partitions of the whole group; when it changes, keys move to other partitions"""
-    partitions: NotRequired[list[int] | None]
-    """deprecated: use leases"""
     paused: NotRequired[str]
     """why the point delivers no messages now"""
     point: NotRequired[str]

@@ -63,8 +63,6 @@ func serveCommand(c *cli) *cobra.Command {
 		"https://shop.example or http://localhost:*, separated by commas; default: the broker's own host")
 	flags.Var(newParsedFlag(&config.Hosts, "", listParser(httpapi.ParseHosts)), "allow-host", "host names of the broker that clients may use, such as leat.example, "+
 		"separated by commas; localhost and IP addresses always work")
-	durable := flags.Bool("durable-views", false, "deprecated: the queue views always survive a crash of PostgreSQL")
-	flags.Lookup("durable-views").Hidden = true
 	flags.Var(newParsedFlag(&config.Seal, "0", parseAge), "seal", "maximum age of an unsealed event, such as 1m; 0 disables sealing. With a signing key, the default is 1m")
 	flags.StringVar(&config.SigningKey, "signing-key", "", "file with the keys that sign checkpoints, from leat signing-key create "+
 		"(default: signing.key in --data, which a new installation gets; none with --database-url)")
@@ -90,7 +88,6 @@ func serveCommand(c *cli) *cobra.Command {
 		"data", "database-url", "direct-url", "replica-url", "copy", "tail", "decoder", "projections", "allow-origin", "allow-host",
 		"seal", "signing-key", "log-retention", "stats-retention", "log-partition-age", "input-budget", "disk-budget", "disk-reserve", "log-retention-archived", "archive", "archive-interval", "log-level")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		config.Durable = flagIfSet(cmd, "durable-views", durable)
 		config.NoSeal = flags.Changed("seal") || os.Getenv("LEAT_SEAL") != ""
 		config.Idle = !*projections
 		config.Logger = newLogger(c.logOutput, level)

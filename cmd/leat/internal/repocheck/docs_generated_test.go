@@ -166,18 +166,12 @@ func routeRows(t *testing.T) string {
 	_, database := dbtest.NewURL(t)
 	broker := clitest.Serve(t, "--database-url", database)
 	var document struct {
-		Paths map[string]map[string]struct {
-			Summary    string
-			Deprecated bool
-		}
+		Paths map[string]map[string]struct{ Summary string }
 	}
 	require.NoError(t, json.Unmarshal(broker.Get("/openapi.json"), &document))
 	var rows [][]string
 	for path, methods := range document.Paths {
 		for method, operation := range methods {
-			if operation.Deprecated {
-				continue
-			}
 			rows = append(rows, []string{code(strings.ToUpper(method) + " " + path), operation.Summary})
 		}
 	}

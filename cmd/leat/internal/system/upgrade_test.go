@@ -66,6 +66,13 @@ func TestUpgradeDatabase(t *testing.T) {
 		application := old.SQL(`select application_name from pg_stat_activity where datname = current_database() and application_name ~ '^leat(/|$)'`)
 
 		before := old.SQL(schemaLinesSQL)
+		if old.SQL(`select 1 from pg_proc where proname = 'redrive_all'`) != "" {
+			old.SQL(`create view public.redriven as select * from leat.redrive_all('a', 'b')`)
+			for _, dryRun := range []string{"--dry-run=true", "--dry-run=false"} {
+				require.Contains(t, command(t.Context(), "", "migrate", dryRun, "--database-url", url).Errs, "view public.redriven depends on leat.redrive_all(")
+			}
+			old.SQL(`drop view public.redriven`)
+		}
 		planned := command(t.Context(), "", "migrate", "--dry-run", "--database-url", url)
 		require.Equal(t, exitOK, planned.Code, planned.Errs)
 		if strings.Contains(planned.Out, "would go from") { // no migration is planned if the old release already has the current schema
@@ -179,7 +186,11 @@ func TestUpgradeKeepsUsersAndSchedules(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, program string) {
 		url, dir, file := dbtest.URL(dbtest.NewEmpty(t)), t.TempDir(), filepath.Join(t.TempDir(), "token")
-		old := serveRelease(t, program, "--database-url", url+"&application_name=custom", "--durable-views")
+		args := []string{"--database-url", url}
+		if strings.Contains(outputOf(t, program, "serve", "--help"), "--durable-views") { // early releases store the views in two ways
+			args = append(args, "--durable-views")
+		}
+		old := serveRelease(t, program, args...)
 		old.Sendf("PUT /v1/channels/jobs", `{}`)
 		old.Publishf("jobs", `{"payload":1}`)
 		status, _ := old.Try("PUT /v1/schedules/yearly", `{"cron":"0 0 1 1 *","channel":"jobs","payload":"report"}`)
@@ -195,9 +206,8 @@ func TestUpgradeKeepsUsersAndSchedules(t *testing.T) {
 		if !hasUsers {
 			return
 		}
-		// The old broker is still running, because the upgrade cannot detect it by its database session name. Any write
-		// through it must either be rejected or leave the data consistent.
-		command(t.Context(), "", "user", "create", "bob", "--token", "--url", old.URL, "--token-file", file)
+		refused := command(t.Context(), "", "user", "create", "bob", "--token", "--url", old.URL, "--token-file", file)
+		require.NotEqual(t, exitOK, refused.Code, "the old broker can still write")
 		broker.Leat("verify", "--token-file", file)
 		broker.Leat("rebuild", "--token-file", file)
 		require.Contains(t, broker.Leat("schedule", "list", "-o", "json", "--token-file", file), "report")
