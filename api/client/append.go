@@ -115,14 +115,14 @@ type UpdateConfig struct {
 	// callback again.
 	DedupID string
 
-	clone *func(any) any // a pointer keeps the struct comparable
+	clone func(any) any
 }
 
 // WithClone returns the config with a function that copies the State of its Snapshot. The copy must share nothing that the
 // callback changes. The default uses reflection, and shares functions, channels, pointers to something with a lock, and
 // what it takes for constants: errors, and pointers to package-level data.
 func (c UpdateConfig) WithClone(clone func(state any) any) UpdateConfig {
-	c.clone = &clone
+	c.clone = clone
 	return c
 }
 
@@ -136,8 +136,8 @@ func (c UpdateConfig) decideOnCopy(history KeyHistory, decide func(KeyHistory) (
 		history.Snapshot = &Snapshot{Version: given.Version, State: state, Basis: given.Basis}
 		return decide(history)
 	}
-	if c.clone != nil && *c.clone != nil && given.State != nil {
-		return decideOn((*c.clone)(given.State))
+	if c.clone != nil && given.State != nil {
+		return decideOn(c.clone(given.State))
 	}
 	return decideOnDefaultCopy(given.State, decideOn)
 }
@@ -150,21 +150,8 @@ func (c *Client) appendDecision(ctx context.Context, stream, key string, version
 	for i := 0; config.DedupID != "" && i < len(messages); i++ {
 		messages[i].DedupID = config.DedupID + "/" + strconv.Itoa(i)
 	}
-	result, err := c.Append(ctx, stream, key, version, messages...)
-	if basis != "" && refusesBasis(err) {
-		c.noBasisUntil.Store(time.Now().Add(time.Minute).Unix()) // only for a minute, since the broker may be upgraded
-	}
-	return result, err
+	return c.Append(ctx, stream, key, version, messages...)
 }
-
-// refusesBasis reports whether a broker older than 1.6.0 has refused an append, and nothing was stored. If it has only
-// refused a retry, a newer broker may have stored the first attempt.
-func refusesBasis(err error) bool {
-	return hasErrorCode(err, domain.UnknownField) && !errors.As(err, new(*UnansweredError))
-}
-
-// checksBases is false if the broker has recently turned out to be older than 1.6.0.
-func (c *Client) checksBases() bool { return time.Now().Unix() >= c.noBasisUntil.Load() }
 
 // isOutdated reports whether an append has failed because the key's history has changed since it had a version. Any other
 // conflict means that some, but not all, of the messages were duplicates, and it would repeat forever.
@@ -208,13 +195,7 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 		if err != nil || len(messages) == 0 {
 			return api.PublishResult{}, err
 		}
-		if !c.checksBases() {
-			history.Basis = ""
-		}
 		result, err := c.appendDecision(ctx, stream, key, history.Version, history.Basis, config, messages)
-		if history.Basis != "" && refusesBasis(err) { // an older broker checks only the version
-			result, err = c.appendDecision(ctx, stream, key, history.Version, "", config, messages)
-		}
 		if config.DedupID != "" && hasErrorCode(err, domain.DedupConflict) {
 			conflict = err // a concurrent call may have stored this command, so look it up once more
 			continue

@@ -52,7 +52,7 @@ func WithCausesFrom(ctx context.Context, log domain.LogID, ids ...domain.Message
 
 // Causes returns the default CausedBy of messages that this client publishes with ctx: the ids from WithCauses, or the
 // message that Consume or Subscribe passed to a handler with ctx. The latter requires that the receiving client has the
-// same URL and credentials, and that the broker records causes.
+// same URL and credentials.
 func (c *Client) Causes(ctx context.Context) []domain.MessageID {
 	causes, _ := ctx.Value(causesKey{}).(contextCauses)
 	if causes.receivedBy != nil && (c.options.NoAutoCause || *causes.receivedBy != c.credentials) {
@@ -63,7 +63,7 @@ func (c *Client) Causes(ctx context.Context) []domain.MessageID {
 
 // handlerContext returns the context for the handler of a message.
 func (c *Client) handlerContext(ctx context.Context, id domain.MessageID) context.Context {
-	if c.options.NoAutoCause || !c.recordsCauses.Load() {
+	if c.options.NoAutoCause {
 		return ctx
 	}
 	return context.WithValue(ctx, causesKey{}, contextCauses{[]domain.MessageID{id}, &c.credentials})

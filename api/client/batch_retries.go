@@ -192,7 +192,6 @@ func (s *suspects) isKnownPoison(h *heldMessage) bool {
 
 func (h *heldMessage) isRetry() bool { return h.delivery.Attempt > 1 || h.delivery.ProbeFailed }
 
-// isLastRetry is true for every retry if the broker is older than 1.9.0.
 func (h *heldMessage) isLastRetry() bool { return h.delivery.Attempt > 1 && !h.delivery.MoreAttempts }
 
 func countHeld(batch []*heldMessage, match func(*heldMessage) bool) (n int) {

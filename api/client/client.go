@@ -16,7 +16,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/go-json-experiment/json"
@@ -70,19 +69,19 @@ type Client struct {
 	asOf                string
 	logID               domain.LogID // the log to which the IDs and offsets of requests belong, if known
 	cacheMaxAge         time.Duration
-	onDamagedData       *func(*api.Problem) // a pointer keeps the struct comparable
-	onWarning           *func(channel, warning string)
-	declaredReplyQueues *sync.Map     // the reply queues that this client has declared
-	noAcksInPollUntil   *atomic.Int64 // Unix time until which acks are sent separately from polls, for an older broker
-	noBasisUntil        *atomic.Int64 // Unix time until which updates send no basis, for an older broker
-
-	credentials   brokerCredentials
-	recordsCauses *atomic.Bool // whether the broker records causes, as of the last consumer or subscription handshake
-	injectTrace   *func(context.Context, map[string]string)
+	onDamagedData       func(*api.Problem)
+	onWarning           func(channel, warning string)
+	injectTrace         func(context.Context, map[string]string)
+	declaredReplyQueues *sync.Map // the reply queues that this client has declared
+	credentials         brokerCredentials
 }
 
 // errNotURL does not quote the URL, which may have a password.
 var errNotURL = errors.New("parse server URL: not of the form http://host:port")
+
+// errBrokerTooOld refuses a broker where going on would give a wrong result. Most requests need no such check, because a broker
+// refuses the fields that it does not know.
+var errBrokerTooOld = errors.New("the broker is too old for this client: upgrade the broker")
 
 // New returns a client for the server at baseURL. It does not connect yet. For a server that listens on a Unix
 // socket, the URL is unix:/path.
@@ -106,10 +105,7 @@ func New(baseURL string, options Options) (*Client, error) {
 	if options.HTTP == nil {
 		options.HTTP = &http.Client{Transport: newTransport(options, socket)}
 	}
-	return &Client{
-		baseURL: base, options: options, http: options.HTTP, declaredReplyQueues: &sync.Map{}, noAcksInPollUntil: &atomic.Int64{},
-		credentials: who, recordsCauses: &atomic.Bool{}, noBasisUntil: &atomic.Int64{},
-	}, nil
+	return &Client{baseURL: base, options: options, http: options.HTTP, declaredReplyQueues: &sync.Map{}, credentials: who}, nil
 }
 
 // newTransport returns Go's default transport with more idle connections. The default keeps
@@ -159,7 +155,7 @@ func (c *Client) MaxAge(age time.Duration) *Client {
 // result or error may then be wrong, because it ignores the events of these files.
 func (c *Client) SkipDamaged(report func(*api.Problem)) *Client {
 	other := *c
-	other.onDamagedData = &report
+	other.onDamagedData = report
 	return &other
 }
 
@@ -249,7 +245,7 @@ func (c *Client) send(ctx context.Context, r request) (*http.Response, error) {
 		response.Body = watchedBody{response.Body, r.watch}
 	}
 	if detail, err := strconv.Unquote(response.Header.Get("Leat-Damaged")); err == nil && c.onDamagedData != nil {
-		(*c.onDamagedData)(api.NewProblem(domain.ArchiveDamaged, detail))
+		c.onDamagedData(api.NewProblem(domain.ArchiveDamaged, detail))
 	}
 	if response.StatusCode >= http.StatusMultipleChoices && response.StatusCode != r.extraSuccessStatus {
 		defer drainBody(response)

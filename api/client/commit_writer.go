@@ -14,9 +14,6 @@ const (
 	shutdownDrainTimeout = 5 * time.Second
 	// commitRetryDelay is the delay before retrying a commit that failed on the server.
 	commitRetryDelay = 500 * time.Millisecond
-	// A busy subscription commits when the wall clock passes a multiple of commitBatchInterval. So the commits of many
-	// subscriptions reach the server together, and share a transaction.
-	commitBatchInterval = 25 * time.Millisecond
 	// minAckInterval is the minimum interval between acks that are sent at once, so that a busy subscription sends one ack
 	// for many messages.
 	minAckInterval = 5 * time.Millisecond
@@ -44,7 +41,6 @@ type commitWriter struct {
 	ackedAt             time.Time
 	handledAtLastCommit int       // number of handled messages at the last commit
 	lastCommitAt        time.Time // time of the last commit
-	lastCommitWasBatch  bool      // the last commit covered several messages
 	mustRetry           bool      // a rejected commit must be retried
 	retryAt             time.Time // earliest time of the retry
 }
@@ -59,7 +55,7 @@ func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) 
 	s.handledAtLastAck = s.handledCount
 	// Messages that come again take room in the window too, although no handler gets them.
 	s.acksAtOnce = !s.inGroup && s.nextReceiveOffset-frame.Next > domain.Offset(s.config.Window/2)
-	if p.autoCommit = frame.AutoCommit && s.commitsEnabled() && s.config.CommitEvery == 0 && s.config.CommitInterval == 0; p.autoCommit {
+	if p.autoCommit = s.commitsEnabled() && s.config.CommitEvery == 0 && s.config.CommitInterval == 0; p.autoCommit {
 		p.pendingFrames = append(p.pendingFrames, api.AutoCommitFrame{Type: api.FrameAutoCommit})
 	}
 	if !s.inGroup {
@@ -161,7 +157,6 @@ func (p *commitWriter) queueDueCommits(last bool) (wait time.Duration) {
 		p.pendingFrames = append(p.pendingFrames, api.CommitFrame{Type: api.FrameCommit, Lease: by, Offset: next - 1, Epoch: p.subscription.epoch})
 	}
 	if len(p.unconfirmed) > 0 {
-		p.lastCommitWasBatch = p.subscription.handledCount-p.handledAtLastCommit > 1
 		p.handledAtLastCommit = p.subscription.handledCount
 		p.subscription.handledAtLastAck = p.subscription.handledCount
 		p.lastCommitAt = time.Now()
@@ -194,13 +189,8 @@ func (p *commitWriter) untilNextCommit(last bool) time.Duration {
 		return refused
 	case config.CommitInterval != 0:
 		return max(refused, time.Until(p.lastCommitAt.Add(config.CommitInterval)))
-	case config.CommitEvery != 0:
-		return idleTimerDuration
-	case p.lastCommitWasBatch:
-		untilTick := commitBatchInterval - p.lastCommitAt.Sub(p.lastCommitAt.Truncate(commitBatchInterval))
-		return max(refused, time.Until(p.lastCommitAt.Add(untilTick))) // unlike Truncate, Add keeps the monotonic clock reading
 	default:
-		return refused
+		return idleTimerDuration
 	}
 }
 

@@ -151,7 +151,6 @@ func (c *Client) ConsumeBatches(ctx context.Context, queue string, config Consum
 	}
 	config = config.withDefaults()
 	k := newConsumer(queue, config, handle)
-	k.recordsCauses = c.recordsCauses
 	working, cancel := context.WithCancelCause(WithCauses(context.WithoutCancel(ctx)))
 	defer cancel(nil)
 	running, stop := context.WithCancelCause(ctx)

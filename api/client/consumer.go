@@ -23,8 +23,6 @@ type consumer struct {
 	config        ConsumeConfig
 	handle        func(context.Context, []api.Delivery) error
 	dispatchQueue *keyedQueue[*heldMessage]
-	// recordsCauses says whether the broker records message causes. It is shared with the Client.
-	recordsCauses *atomic.Bool
 	// wakeWriter is signaled when there are new settlements.
 	wakeWriter    chan struct{}
 	handlersDone  chan struct{} // closed after all handlers have ended
@@ -91,7 +89,7 @@ func (s settlement) sharesKeyWith(other settlement) bool {
 	return slices.ContainsFunc(other.held, func(h *heldMessage) bool { return keys[h.delivery.RoutingKey] })
 }
 
-// snoozeAsRetry converts a snooze to a delayed retry, for brokers that do not support snoozing. The retry counts an attempt.
+// snoozeAsRetry converts a snooze that the broker has refused to a delayed retry, which counts an attempt.
 func (s settlement) snoozeAsRetry() settlement {
 	nack := nackOf(RetryAfter(s.snoozeDelay, Snooze(s.snoozeDelay)))
 	nack.Stack = ""
@@ -256,7 +254,7 @@ func (k *consumer) queueSettlement(h *heldMessage, err error, cancelled bool) (n
 	k.workingReporter.recordHandlerDone(h)
 	s := settlement{held: []*heldMessage{h}}
 	switch v := verdictOf(err); {
-	case logsDiffer(h.delivery.Log, k.logID): // in the present log, its receipt may name another message
+	case h.delivery.Log != k.logID: // in the present log, its receipt may name another message
 		return false
 	case v.kind == verdictAck || v.kind == verdictStop: // ack even if the lease seems lost: only the server knows whether it is too late
 		k.unsentSettlements = append(k.unsentSettlements, s)
@@ -309,7 +307,7 @@ func (k *consumer) removeHeld(h *heldMessage) {
 func (k *consumer) beginSession(sock *socket, frame *api.ConsumingFrame) int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if logsDiffer(k.logID, frame.Log) {
+	if k.logID != frame.Log {
 		for _, h := range k.heldByReceipt {
 			k.cancelOnLeaseLost(h)
 			k.removeHeld(h)
@@ -320,11 +318,9 @@ func (k *consumer) beginSession(sock *socket, frame *api.ConsumingFrame) int {
 	k.sessionCount++
 	k.fifo = frame.Mode == modeFIFO
 	clear(k.failedKeys)
-	if frame.Working {
-		k.workingReporter.sock = sock
-		k.workingReporter.rateLimitTokens = workingReportBurst
-		k.workingReporter.finishedReceipts = nil
-	}
+	k.workingReporter.sock = sock
+	k.workingReporter.rateLimitTokens = workingReportBurst
+	k.workingReporter.finishedReceipts = nil
 	for _, h := range k.heldByReceipt {
 		if !h.leaseLost {
 			h.session = k.sessionCount

@@ -24,16 +24,15 @@ func (k *consumer) runSession(running context.Context, sock *socket) (began bool
 	if err != nil {
 		return false, err
 	}
-	k.recordsCauses.Store(frame.Causes)
+	if frame.Log == "" { // it may refuse snoozes and nacks too, but only after their handlers have run
+		return false, &permanentError{errBrokerTooOld}
+	}
 	session := k.beginSession(sock, &frame)
 	defer func() { k.endSession(sock.serverError != nil, time.Duration(frame.Lease)) }()
 	if k.config.OnConsuming != nil {
 		k.config.OnConsuming(frame)
 	}
 	c := newSettlementWriter(k, sock, session, time.Duration(frame.Lease))
-	c.supportsFlowControl = frame.Flow
-	c.supportsSnooze = frame.Snooze
-	c.supportsStackTraces = frame.Stacks
 	written := make(chan struct{})
 	go func() {
 		defer close(written)

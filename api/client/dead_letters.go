@@ -153,7 +153,7 @@ func callWithProgress[T any](ctx context.Context, c *Client, r request, progress
 		case err != nil:
 			err = interruptionOr(io.MultiReader(bytes.NewReader(decoder.UnreadBuffer()), response.Body), unwrapReadError(err))
 		case c.onDamagedData != nil && bytes.HasPrefix(line, []byte(`{"error":`)) && json.Unmarshal(line, &last) == nil && last.Error != nil:
-			(*c.onDamagedData)(last.Error)
+			c.onDamagedData(last.Error)
 			continue
 		case jsonv2.Unmarshal(line, &step, wire.Any) != nil:
 			step = *new(T)

@@ -127,7 +127,7 @@ func (c *EntityCache[S]) Update(ctx context.Context, stream, key string, config 
 // tryRemembered appends a decision on the cached state. done is false if the key has to be loaded first.
 func (c *EntityCache[S]) tryRemembered(ctx context.Context, e entity[S], config UpdateConfig, decide func(S) ([]api.Message, error),
 ) (result api.PublishResult, done bool, err error) {
-	if e.loadsDue > 0 || time.Now().After(e.expires) || c.config.Snapshots.isDue(e.unsaved) || !c.client.checksBases() {
+	if e.loadsDue > 0 || time.Now().After(e.expires) || c.config.Snapshots.isDue(e.unsaved) {
 		return result, false, nil
 	}
 	var messages []api.Message
@@ -139,7 +139,7 @@ func (c *EntityCache[S]) tryRemembered(ctx context.Context, e entity[S], config 
 		return result, false, err
 	}
 	result, err = c.client.appendDecision(ctx, e.stream, e.key, e.version, e.basis, config, messages)
-	outdated := hasErrorCode(err, domain.VersionConflict) || hasErrorCode(err, domain.DedupConflict) || refusesBasis(err)
+	outdated := hasErrorCode(err, domain.VersionConflict) || hasErrorCode(err, domain.DedupConflict)
 	repeated := config.DedupID != "" && len(result.Messages) > 0 && result.Messages[0].Duplicate // the first call may have stored more events
 	return result, !outdated && !repeated, err
 }
@@ -200,7 +200,7 @@ func (c *Client) asStored(ctx context.Context, messages []api.Message) []api.Mes
 	return stored
 }
 
-// appended adds stored messages. Only a broker that checks bases dates them.
+// appended adds stored messages. The broker dates none that is a duplicate, or was appended without a basis.
 func (e *entity[S]) appended(messages []api.Message, results []api.Published) {
 	for i, r := range results {
 		if r.PublishedAt == nil {

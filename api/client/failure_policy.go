@@ -31,9 +31,6 @@ func (c *Client) ReportFailure(ctx context.Context, stream, point string, m Mess
 	c = c.withLogID(m.Log)
 	id := 1 + int64(rand.Int32())
 	result, _, err := retryUnknownOutcome(ctx, func() (api.PointOutcome, error) { return c.sendFailure(ctx, stream, point, m, reason, id) })
-	if hasErrorCode(err, domain.UnknownField) { // an older broker cannot deduplicate failure reports, so send one without retries
-		return c.sendFailure(ctx, stream, point, m, reason, 0)
-	}
 	return result, err
 }
 
@@ -71,7 +68,6 @@ type assignment struct {
 
 // handleBatch calls the handler for a batch. If that fails, it retries message by message to find the one at fault.
 func (p failureReporter) handleBatch(ctx context.Context, batch []Message) error {
-	defer delete(p.revoked, assignment{}) // older servers do not identify assignments, so a revocation lasts one batch
 	if len(p.revoked) > 0 {
 		batch = slices.DeleteFunc(slices.Clone(batch), p.isRevoked)
 	}

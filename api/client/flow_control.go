@@ -52,7 +52,7 @@ func (s *stallDetector) stalled() bool {
 // mu.
 func (c *settlementWriter) flowControlFrame() any {
 	paused := c.consumer.stallDetector.stalled() || c.consumer.pendingReleases > 0 || c.consumer.draining
-	if !c.supportsFlowControl || c.requestedPause != nil && *c.requestedPause == paused {
+	if c.requestedPause != nil && *c.requestedPause == paused {
 		return nil
 	}
 	c.requestedPause = new(paused)

@@ -28,7 +28,7 @@ func (s *subscription) setAssignedLeases(leases []domain.Lease) {
 		return true
 	})
 	for _, by := range before {
-		if !s.handoverEnabled || slices.Contains(leases, by) {
+		if slices.Contains(leases, by) {
 			continue
 		}
 		next, ok := dropped[by]

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"net/url"
-	"slices"
 	"strconv"
 
 	"leat/api"
@@ -38,7 +37,11 @@ func (c *Client) Load(ctx context.Context, stream, key string) (api.KeyPage, err
 // LoadFrom returns the retained messages of a key from a version on. The result has no Basis, the token that validates
 // a snapshot.
 func (c *Client) LoadFrom(ctx context.Context, stream, key string, version int64) (api.KeyPage, error) {
-	return c.loadKeyPages(ctx, stream, key, version, nil, "")
+	page, err := c.loadKeyPages(ctx, stream, key, version, nil, "")
+	if err == nil && page.Gaps == nil && int64(len(page.Messages)) <= page.Version-max(version, 1) {
+		return api.KeyPage{}, errBrokerTooOld // it reports no gaps, so the history would pass for complete
+	}
+	return page, err
 }
 
 // loadKeyPages fetches a routing key's history, from a version or after a snapshot, and merges the pages. It stops early
@@ -57,9 +60,6 @@ func (c *Client) loadKeyPages(ctx context.Context, stream, key string, version i
 		page, err := c.fetchKeyPage(ctx, stream, key, v)
 		if err != nil || page.Appended != nil {
 			return page, err
-		}
-		if page.Gaps == nil && snapshot == nil {
-			page.Gaps = inferGaps(page, max(from, 1))
 		}
 		switch {
 		case first:
@@ -80,25 +80,6 @@ func (c *Client) loadKeyPages(ctx context.Context, stream, key string, version i
 	}
 }
 
-// inferGaps finds the gaps in a page of a broker that is too old to report them.
-func inferGaps(page api.KeyPage, from int64) (gaps []api.KeyGap) {
-	upTo := func(next int64, cause string) {
-		if next > from {
-			gaps = append(gaps, api.KeyGap{From: from, To: next - 1, Cause: cause})
-			from = next
-		}
-	}
-	upTo(page.First, domain.GapRetention)
-	for _, m := range page.Messages {
-		upTo(m.Version, domain.GapErasure)
-		from = m.Version + 1
-	}
-	if page.Next == 0 {
-		upTo(page.Version+1, domain.GapErasure)
-	}
-	return gaps
-}
-
 // LoadAfter returns the messages of a key that follow a snapshot, which may be nil. It ignores a snapshot that is ahead of
 // the key, or that an erasure, a restore or the deletion of the stream has outdated.
 func (c *Client) LoadAfter(ctx context.Context, stream, key string, snapshot *Snapshot) (KeyHistory, error) {
@@ -107,35 +88,10 @@ func (c *Client) LoadAfter(ctx context.Context, stream, key string, snapshot *Sn
 
 func (c *Client) loadKeyAfterSnapshot(ctx context.Context, stream, key string, snapshot *Snapshot, dedupID string) (KeyHistory, error) {
 	page, err := c.loadKeyPages(ctx, stream, key, 1, cmp.Or(snapshot, &Snapshot{}), dedupID)
-	if hasErrorCode(err, domain.UnknownField) {
-		return c.loadFromOlderBroker(ctx, stream, key, snapshot)
-	}
 	if !page.SnapshotValid {
 		snapshot = nil
 	}
 	return KeyHistory{page, snapshot}, err
-}
-
-// loadFromOlderBroker loads a key from a broker that does not validate snapshots. The client validates the snapshot
-// itself, by checking for missing versions after it.
-func (c *Client) loadFromOlderBroker(ctx context.Context, stream, key string, snapshot *Snapshot) (KeyHistory, error) {
-	if snapshot != nil {
-		last := snapshot.Version
-		page, err := c.LoadFrom(ctx, stream, key, last) // load the snapshot's own version too, to detect whether a restore has undone it
-		if err != nil {
-			return KeyHistory{}, err
-		}
-		if page.Version >= last && !slices.ContainsFunc(page.Gaps, func(g api.KeyGap) bool { return !isRetentionGap(g) }) {
-			page.Messages = slices.DeleteFunc(page.Messages, func(m api.StreamMessage) bool { return m.Version == last })
-			page.Gaps = slices.DeleteFunc(page.Gaps, func(g api.KeyGap) bool { return g.To == last })
-			for i := range page.Gaps {
-				page.Gaps[i].From = max(page.Gaps[i].From, last+1)
-			}
-			return KeyHistory{page, snapshot}, nil
-		}
-	}
-	page, err := c.LoadFrom(ctx, stream, key, 1)
-	return KeyHistory{KeyPage: page}, err
 }
 
 func isRetentionGap(g api.KeyGap) bool { return g.Cause == domain.GapRetention }

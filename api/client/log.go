@@ -16,7 +16,7 @@ func (c *Client) Log(ctx context.Context) (api.Log, error) {
 	return call[api.Log](ctx, c, request{method: http.MethodGet, path: []string{"v1", "log"}})
 }
 
-// LogIdentity returns the ID and the name of the broker's log. A broker before 1.5.0 responds with not_found.
+// LogIdentity returns the ID and the name of the broker's log.
 func (c *Client) LogIdentity(ctx context.Context) (api.LogIdentity, error) {
 	return call[api.LogIdentity](ctx, c, request{method: http.MethodGet, path: []string{"v1", "log", "identity"}})
 }
@@ -95,9 +95,6 @@ func (c *Client) withLogID(log domain.LogID) *Client {
 	other.logID = log
 	return &other
 }
-
-// logsDiffer reports whether two logs are known to be different. An older broker has no log ID.
-func logsDiffer(a, b domain.LogID) bool { return a != "" && b != "" && a != b }
 
 // setMessageLogIDs gives the messages of a response or frame their log, which the broker says only once.
 func setMessageLogIDs(reply any, log domain.LogID) {

@@ -122,7 +122,7 @@ func (c *Client) PublishRaw(ctx context.Context, channel string, payload []byte,
 		given := fields
 		fields = url.Values{"causedBy": {api.FormatCauses(causes)}}
 		maps.Copy(fields, given)
-		if log := handled.LogOf(ctx, causes); log != "" { // an older broker would refuse api.LogHeader here
+		if log := handled.LogOf(ctx, causes); log != "" {
 			named := http.Header{"Leat-Header-Leat-Log": {string(log)}}
 			maps.Copy(named, headers)
 			headers = named

@@ -183,33 +183,14 @@ func (c *Client) Poll(ctx context.Context, queue string, r api.PollRequest) ([]a
 	return result.Deliveries, err
 }
 
-// AckAndPoll acks the receipts in r.Ack and takes the next messages, in one request. With a broker before 1.3.0, it
-// needs two requests.
+// AckAndPoll acks the receipts in r.Ack and takes the next messages, in one request.
 //
 // If the poll fails after the acks, the result has Acked in spite of the error. After any other error, send the
 // receipts again.
 func (c *Client) AckAndPoll(ctx context.Context, queue string, r api.PollRequest) (api.PollResult, error) {
-	if len(r.Ack) > 0 && time.Now().Unix() < c.noAcksInPollUntil.Load() {
-		return c.ackThenPoll(ctx, queue, r)
-	}
 	result, err := call[api.PollResult](ctx, c, queueActionRequest(queue, "poll", r))
-	if len(r.Ack) > 0 && hasErrorCode(err, domain.UnknownField) {
-		c.noAcksInPollUntil.Store(time.Now().Add(time.Minute).Unix()) // send acks separately for a minute only, since the broker may be upgraded
-		return c.ackThenPoll(ctx, queue, r)
-	}
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		result.Acked = p.Acked
 	}
-	return result, err
-}
-
-func (c *Client) ackThenPoll(ctx context.Context, queue string, r api.PollRequest) (api.PollResult, error) {
-	acked, err := c.Ack(ctx, queue, r.Ack...)
-	if err != nil {
-		return api.PollResult{}, err
-	}
-	r.Ack = nil
-	result, err := call[api.PollResult](ctx, c, queueActionRequest(queue, "poll", r))
-	result.Acked = &acked
 	return result, err
 }

@@ -46,9 +46,7 @@ func isForeignResponse(err error) bool {
 type reconnectSpec struct {
 	nextRequest func() request // returns the request for the next connection
 	// prepare, if not nil, waits until the reader is ready for another connection.
-	prepare func(context.Context)
-	// downgrade, if not nil, leaves out a parameter that an older broker does not know, and reports whether there was one.
-	downgrade   func() bool
+	prepare     func(context.Context)
 	failFast    bool
 	idleTimeout time.Duration
 	// runSession serves a connection until it ends, and reports whether the server accepted
@@ -80,9 +78,6 @@ func (c *Client) keepConnected(ctx context.Context, l reconnectSpec) error {
 		}
 		if began {
 			history = connectionHistory{accepted: true}
-		}
-		if !began && l.downgrade != nil && hasErrorCode(err, domain.UnknownField) && l.downgrade() {
-			continue
 		}
 		if hasErrorCode(err, domain.ConsumerDisconnected) { // a hung handler may keep the error from reaching the caller
 			l.logger.Warn("disconnected by an operator: stopping once the running handlers have returned")

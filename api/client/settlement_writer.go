@@ -24,14 +24,11 @@ const (
 // finished, and extends the leases of the others. New acks gather while earlier ones wait
 // for a response.
 type settlementWriter struct {
-	consumer            *consumer
-	sock                *socket
-	session             int
-	leaseDuration       time.Duration
-	supportsFlowControl bool          // the server accepts FlowFrames, which pause and resume deliveries
-	supportsSnooze      bool          // the server accepts a delay in a release
-	supportsStackTraces bool          // the server accepts a stack trace in a nack
-	disconnected        chan struct{} // closed when the connection has ended
+	consumer      *consumer
+	sock          *socket
+	session       int
+	leaseDuration time.Duration
+	disconnected  chan struct{} // closed when the connection has ended
 
 	// The consumer's mu protects these fields.
 	lastFrameID       int64                    // id of the last frame
@@ -69,7 +66,7 @@ func (c *settlementWriter) run(running context.Context) {
 	)
 	// An empty WorkingFrame tells the server to start the processing timeout only when a handler starts. Then extend
 	// the leases of messages carried over from the previous connection.
-	if c.supportsFlowControl && c.sock.write(api.WorkingFrame{Type: api.FrameWorking}) != nil || !c.extendLeases() {
+	if c.sock.write(api.WorkingFrame{Type: api.FrameWorking}) != nil || !c.extendLeases() {
 		c.sock.closeNow()
 		return
 	}
@@ -89,9 +86,7 @@ func (c *settlementWriter) run(running context.Context) {
 		case <-c.consumer.wakeWriter:
 		case <-retryTimer.C:
 		case <-renew.C:
-			if c.supportsFlowControl {
-				c.consumer.releaseStalePrefetched(c.leaseDuration)
-			}
+			c.consumer.releaseStalePrefetched(c.leaseDuration)
 			if !c.extendLeases() {
 				c.sock.closeNow()
 				return
@@ -99,9 +94,7 @@ func (c *settlementWriter) run(running context.Context) {
 		case <-ending:
 			ending = nil
 			idle = c.consumer.handlersDone
-			if c.supportsFlowControl { // an older broker would deliver the released messages again at once
-				c.consumer.drain()
-			}
+			c.consumer.drain()
 		case <-idle:
 			idle = nil
 			last = true
@@ -137,9 +130,6 @@ func (c *settlementWriter) nextFrame() any {
 		return nil
 	}
 	s := c.takeSettlementBatch()
-	if s.snoozeDelay > 0 && !c.supportsSnooze {
-		s = s.snoozeAsRetry()
-	}
 	c.lastFrameID++
 	c.unconfirmed[c.lastFrameID] = s
 	switch {
@@ -147,9 +137,6 @@ func (c *settlementWriter) nextFrame() any {
 		frame := *s.nack
 		frame.ID = c.lastFrameID
 		frame.Receipts = s.receipts()
-		if !c.supportsStackTraces {
-			frame.Stack = ""
-		}
 		return frame
 	case s.isRelease:
 		return api.SettleFrame{Type: api.FrameRelease, ID: c.lastFrameID, Receipts: s.receipts(), Delay: api.Duration(s.snoozeDelay)}

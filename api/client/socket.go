@@ -46,7 +46,7 @@ func (c *Client) dial(ctx context.Context, r request, silence time.Duration) (*s
 	defer cancel()
 	s := &socket{idleTimeout: positiveOr(silence, defaultIdleTimeout)}
 	alive := make(chan struct{}) // closed once s is initialized
-	// The broker takes Go's default User-Agent for a client up to 1.6.0.
+	// With Go's default User-Agent, a broker of 1.14.0 would end a subscription whose point becomes a group.
 	header := http.Header{"User-Agent": {"leat-go"}}
 	if err := c.setIdentityHeaders(header); err != nil {
 		return nil, err

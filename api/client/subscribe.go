@@ -53,8 +53,8 @@ type SubscribeConfig struct {
 	Key string
 	// Window is the flow-control window: the maximum number of received but unhandled messages. Default: 1,000.
 	Window int
-	// WindowBytes limits the size of their payloads and headers. A larger message still arrives, and a broker before 1.6.0
-	// ignores the limit. Default: 2 MiB for each handler, and at least 8 MiB.
+	// WindowBytes limits the size of their payloads and headers. A larger message still arrives.
+	// Default: 2 MiB for each handler, and at least 8 MiB.
 	WindowBytes int
 	// MaxBatch is the maximum batch size of SubscribeBatches. Default: 100.
 	MaxBatch int
@@ -111,7 +111,7 @@ type Message struct {
 	Generation domain.Position
 	// Reader identifies the subscription at its point; zero without a point, and in a group.
 	Reader domain.Reader
-	// Log is the log to which the IDs and the offset belong; "" if the broker is older than 1.5.0.
+	// Log is the log to which the IDs and the offset belong.
 	Log domain.LogID
 }
 
@@ -194,7 +194,7 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 
 	err := c.keepConnected(running, reconnectSpec{
 		nextRequest: s.connectRequest, failFast: s.config.FailFast, idleTimeout: s.config.Silence, onDisconnect: s.config.OnLost, logger: s.log,
-		prepare: s.awaitRoom, downgrade: s.omitNewestParameter,
+		prepare:    s.awaitRoom,
 		runSession: func(sock *socket) (bool, error) { return s.runSession(running, sock) },
 	})
 	if err != nil {
@@ -242,21 +242,6 @@ func (s *subscription) isBufferCrowded() bool {
 	return count > s.config.Concurrency && (count > s.config.Window/2 || bytes > s.config.WindowBytes/2)
 }
 
-// omitNewestParameter stops sending a parameter that older brokers refuse, and reports whether there was one left.
-func (s *subscription) omitNewestParameter() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch {
-	case !s.omitWindowBytes:
-		s.omitWindowBytes = true
-	case s.handoverEnabled:
-		s.handoverEnabled = false
-	default:
-		return false
-	}
-	return true
-}
-
 // connectRequest returns the request for the next connection. It continues after the received
 // messages.
 func (s *subscription) connectRequest() request {
@@ -277,12 +262,10 @@ func (s *subscription) connectRequest() request {
 	if s.readerID.Subscription != 0 {
 		query.Set("reader", s.readerID.String())
 	}
-	if s.handoverEnabled {
+	if s.config.Point != "" {
 		query.Set("handover", "true")
 	}
 	setIfNotZero(query, "window", int64(s.config.Window))
-	if !s.omitWindowBytes {
-		setIfNotZero(query, "windowBytes", int64(s.config.WindowBytes))
-	}
+	setIfNotZero(query, "windowBytes", int64(s.config.WindowBytes))
 	return request{method: http.MethodGet, path: []string{"v1", "streams", s.stream, "subscribe"}, query: query}
 }

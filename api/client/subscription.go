@@ -50,12 +50,9 @@ type subscription struct {
 	splitSession    int // the first session with this partitionCount
 	memberName      string
 	leases          []domain.Lease // partitions assigned to this group member
-	// handoverEnabled is set if the server expects a HandoverFrame, by which a group member gives up a partition whose lease
-	// was revoked. pendingHandovers maps each such lease to the offset that its partition will reach once the running
-	// handlers return.
-	handoverEnabled  bool
+	// pendingHandovers maps each revoked lease to the offset that its partition will reach once the running handlers
+	// return. A HandoverFrame then gives up the partition.
 	pendingHandovers offsetsByLease
-	omitWindowBytes  bool // the broker does not know that parameter
 	// acksAtOnce is set while the window may be full before a quarter of Window is handled, so that acks must not wait
 	// for that.
 	acksAtOnce bool
@@ -104,7 +101,7 @@ func newSubscription(c *Client, stream string, config SubscribeConfig, handle ba
 	s := &subscription{
 		client: c, stream: stream, config: config, handle: handle, memberName: config.Member,
 		wakeWriter: make(chan struct{}, 1), handlersDone: make(chan struct{}), handledBelow: map[domain.Lease]domain.Offset{},
-		handoverEnabled: config.Point != "", pendingHandovers: offsetsByLease{}, invalidated: make(chan struct{}),
+		pendingHandovers: offsetsByLease{}, invalidated: make(chan struct{}),
 	}
 	if s.memberName == "" && config.Point != "" {
 		s.memberName = rand.Text()
@@ -144,8 +141,8 @@ func (s *subscription) beginSession(frame *api.SubscribedFrame) error {
 		s.partitionCount = frame.PartitionCount
 		s.splitSession = s.sessionCount
 	}
-	// A changed generation means that an operator has reset the replication point. With older servers, the only sign of
-	// a reset is a start offset before the last commit.
+	// A changed generation means that an operator has reset the replication point. A start offset before the last
+	// commit means that the database has lost that commit, as in a restore.
 	renewed := frame.Resumed && s.pointGeneration != 0 && frame.Generation != s.pointGeneration
 	moved := s.pointMoved || renewed || (!s.inGroup && frame.Next < s.committedOffset)
 	s.pointMoved = false

@@ -24,7 +24,6 @@ func (s *subscription) runSession(running context.Context, sock *socket) (began 
 	if err != nil {
 		return false, err
 	}
-	s.client.recordsCauses.Store(frame.Causes)
 	if err := s.beginSession(&frame); err != nil {
 		return false, err
 	}

@@ -11,7 +11,7 @@ import (
 // its message expires before it is due. Concurrent calls may run report concurrently.
 func (c *Client) OnWarning(report func(channel, warning string)) *Client {
 	other := *c
-	other.onWarning = &report
+	other.onWarning = report
 	return &other
 }
 
@@ -49,9 +49,9 @@ func firstWarning(messages []api.Published) string {
 func (c *Client) warn(channel, warning string) {
 	switch {
 	case warning == "":
-	case c.onWarning == nil || *c.onWarning == nil:
+	case c.onWarning == nil:
 		slog.Warn(warning, "channel", channel)
 	default:
-		(*c.onWarning)(channel, warning)
+		c.onWarning(channel, warning)
 	}
 }

@@ -38,10 +38,10 @@ type Broker struct {
 
 	t              testing.TB
 	controlURL     string
-	urlFile        string                   // holds the application URL
-	hasSkippedTime atomic.Bool              // the test has skipped time
-	workerCtx      context.Context          //nolint:containedctx // it lasts as long as the test, or until a worker fails
-	cancelWorkers  *context.CancelCauseFunc // a pointer keeps the struct comparable
+	urlFile        string          // holds the application URL
+	hasSkippedTime atomic.Bool     // the test has skipped time
+	workerCtx      context.Context //nolint:containedctx // it lasts as long as the test, or until a worker fails
+	cancelWorkers  context.CancelCauseFunc
 }
 
 // New returns an empty broker, which is deleted at the end of the test. It applies the configuration file, unless the name is
@@ -49,9 +49,7 @@ type Broker struct {
 func New(t testing.TB, configurationFile string) *Broker {
 	t.Helper()
 	b := &Broker{t: t, Timeout: 30 * time.Second}
-	working, fail := context.WithCancelCause(t.Context())
-	b.workerCtx = working
-	b.cancelWorkers = &fail
+	b.workerCtx, b.cancelWorkers = context.WithCancelCause(t.Context())
 	var configuration []byte
 	if configurationFile != "" {
 		var err error
@@ -169,7 +167,7 @@ func (b *Broker) Go(worker func(ctx context.Context) error) {
 		defer close(ended)
 		if err := worker(ctx); !errors.Is(err, ctx.Err()) {
 			failure = err
-			(*b.cancelWorkers)(fmt.Errorf("a worker failed: %w", err))
+			b.cancelWorkers(fmt.Errorf("a worker failed: %w", err))
 		}
 	}()
 	b.t.Cleanup(func() {

@@ -84,7 +84,7 @@ func scanCancelCount(queue string, row pgx.Row) (count int64, err error) {
 }
 
 // All parameters are text, which every driver can send. "" stands for null. leat.publish takes the client's name from a
-// setting, which older brokers ignore.
+// setting.
 const publishSQL = `-- pgtx.publish
 select leat.publish($1::text, decode($2::text, 'base64'), $3::text, $4::text::jsonb, $5::text, $6::text::smallint,
     coalesce(nullif($7::text, '')::timestamptz, clock_timestamp() + nullif($8::text, '')::interval),

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"net/http"
 	"slices"
 	"time"
 
@@ -111,7 +110,7 @@ func (r *projector) bindOffsetsToLog(ctx context.Context, tx *apptx.Tx, firsts m
 	limited, cancel := context.WithTimeout(ctx, alignTimeout)
 	defer cancel()
 	log, err := r.leat.LogIdentity(limited)
-	if problem, ok := errors.AsType[*api.Problem](err); err != nil && (!ok || problem.Status != http.StatusNotFound) {
+	if err != nil {
 		return newBrokerOutage(err)
 	}
 	return r.offsets.bindToLog(ctx, tx, log.ID)
@@ -121,10 +120,8 @@ func (r *projector) requestAlignment(ctx context.Context, request domain.AlignRe
 	ctx, cancel := context.WithTimeout(ctx, alignTimeout)
 	defer cancel()
 	result, err := r.leat.AlignPoint(ctx, r.offsets.stream, r.offsets.point, request)
-	if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Status == http.StatusNotFound {
-		// A 404 is not an error here: either an older broker lacks this endpoint, or the replication point or stream is
-		// missing, which the subscription handles.
-		return domain.Alignment{Discard: problem.Code == domain.PointNotFound || problem.Code == domain.ChannelNotFound}, nil
+	if problem, ok := errors.AsType[*api.Problem](err); ok && (problem.Code == domain.PointNotFound || problem.Code == domain.ChannelNotFound) {
+		return domain.Alignment{Discard: true}, nil // the subscription handles a missing point or stream
 	}
 	if err != nil {
 		return result, newBrokerOutage(err)

@@ -104,11 +104,8 @@ func arrayText[N int | int64](numbers []N) string {
 	return "{" + strings.Join(strings.Fields(strings.Trim(fmt.Sprint(numbers), "[]")), ",") + "}"
 }
 
-// bindToLog records the log of the offsets, and fails if they belong to another. An older broker has no log ID.
+// bindToLog records the log of the offsets, and fails if they belong to another.
 func (c offsetStore) bindToLog(ctx context.Context, tx *apptx.Tx, log domain.LogID) error {
-	if log == "" {
-		return nil
-	}
 	var other string
 	err := tx.Row(ctx, `-- projection.other_log
 		select lpad(to_hex(message_id), 16, '0') from `+c.table+`

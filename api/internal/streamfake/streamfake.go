@@ -24,7 +24,6 @@ type Stream struct {
 	subs          map[*Subscription]struct{}
 	changed       chan struct{}
 	commitErr     error // error of all commits; nil if they succeed
-	commitCount   int
 }
 
 // New makes a stream.
@@ -84,13 +83,6 @@ func (s *Stream) Subscribers() int {
 	return len(s.subs)
 }
 
-// Commits returns the number of successful commits.
-func (s *Stream) Commits() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.commitCount
-}
-
 // Committed returns the next offset of a point.
 func (s *Stream) Committed(point string) eventstore.Offset {
 	s.mu.Lock()
@@ -136,6 +128,7 @@ func (s *Stream) Subscribe(_ context.Context, r eventstore.SubscribeRequest) (ap
 			s.wake()
 		}
 		s.holderByPoint[r.Point] = sub
+		at.AutoCommit = sub.enableAutoCommit
 		if at.Member == "" {
 			at.Member = "somebody"
 		}
@@ -155,6 +148,7 @@ type Subscription struct {
 	nextOffset        eventstore.Offset
 	firstUnacked      eventstore.Offset // first offset that is not acknowledged
 	endErr            error
+	autoCommits       bool
 	assignmentChanged bool
 	leases            []eventstore.Lease
 }
@@ -209,7 +203,13 @@ func (u *Subscription) takeBatch() (batch eventstore.StreamBatch, ready bool, ch
 	return batch, len(batch.Messages) > 0 || batch.Assigned, u.stream.changed
 }
 
-// Ack frees space in the flow-control window.
+func (u *Subscription) enableAutoCommit() {
+	u.stream.mu.Lock()
+	defer u.stream.mu.Unlock()
+	u.autoCommits = true
+}
+
+// Ack frees space in the flow-control window. With auto-commit, it also moves the point.
 func (u *Subscription) Ack(_ eventstore.Lease, offset eventstore.Offset) error {
 	u.stream.mu.Lock()
 	defer u.stream.mu.Unlock()
@@ -220,6 +220,9 @@ func (u *Subscription) Ack(_ eventstore.Lease, offset eventstore.Offset) error {
 		}
 	}
 	u.firstUnacked = max(u.firstUnacked, offset+1)
+	if u.autoCommits && u.endErr == nil && u.stream.commitErr == nil {
+		u.stream.offsetByPoint[u.request.Point] = u.firstUnacked
+	}
 	u.stream.wake()
 	return nil
 }
@@ -249,7 +252,6 @@ func (u *Subscription) Commit(_ context.Context, by eventstore.Lease, last event
 	u.stream.mu.Lock()
 	defer u.stream.mu.Unlock()
 	u.stream.offsetByPoint[u.request.Point] = last.Offset + 1
-	u.stream.commitCount++
 	return nil
 }
 

@@ -102,7 +102,7 @@ func TestConsumeOutcomes(t *testing.T) {
 			require.NoError(t, err)
 			require.Len(t, q.nacks, 1)
 			got := q.nacks[0]
-			got.Type, got.ID, got.Receipts = "", 0, nil
+			got.Type, got.ID, got.Receipts, got.Stack = "", 0, nil, ""
 			require.Equal(t, test.want, got)
 		})
 	}
@@ -315,21 +315,28 @@ func TestConsumeStops(t *testing.T) {
 	}, timeout, time.Millisecond, "no attempt counts")
 }
 
-// With an older broker, a snooze becomes a delayed retry, and nacks carry no stack trace. Handler errors are logged.
-func TestConsumeAtAnOlderBroker(t *testing.T) {
+func TestConsumeRefusesABrokerWithoutALog(t *testing.T) {
+	t.Parallel()
+	q, server := newFakeQueue(t, "standard", time.Minute)
+	q.log = ""
+	q.publish("k")
+	err := connect(t, server.URL).Consume(t.Context(), "q", client.ConsumeConfig{}, func(context.Context, api.Delivery) error { return client.ErrStop })
+	require.ErrorContains(t, err, "the broker is too old")
+}
+
+// A handler's error is logged, and a snooze is not.
+func TestConsumeLogsErrors(t *testing.T) {
 	t.Parallel()
 	q, server := newFakeQueue(t, "standard", time.Minute)
 	q.publish("k")
 	var log bytes.Buffer
 	logger := slog.New(slog.NewTextHandler(&log, nil))
 	results := []error{client.Snooze(time.Second), errors.Join(errors.New("no stock"), errors.New("no money")), client.ErrStop}
-	require.NoError(t, connect(t, server.URL).Consume(t.Context(), "q", client.ConsumeConfig{Logger: logger}, func(_ context.Context, d api.Delivery) error {
-		return results[d.Attempt-1]
+	require.NoError(t, connect(t, server.URL).Consume(t.Context(), "q", client.ConsumeConfig{Logger: logger}, func(context.Context, api.Delivery) error {
+		result := results[0]
+		results = results[1:]
+		return result
 	}))
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	require.Equal(t, new(api.Duration(time.Second)), q.nacks[0].Delay)
-	require.Empty(t, q.nacks[1].Stack)
 	require.Contains(t, log.String(), "no stock")
 	require.NotContains(t, log.String(), "snooze")
 }

@@ -23,6 +23,7 @@ import (
 type fakeQueue struct {
 	mode  string
 	lease time.Duration
+	log   eventstore.LogID
 
 	mu       sync.Mutex
 	messages []*fakeMessage // unsettled messages, in order
@@ -31,6 +32,7 @@ type fakeQueue struct {
 	released int
 	extended int
 	refuse   *api.Problem // if set, settlements fail with this error
+	paused   map[*websocket.Conn]bool
 	changed  chan struct{}
 	delivery int
 }
@@ -47,12 +49,13 @@ type fakeMessage struct {
 // anyFrame can contain any frame of a client.
 type anyFrame struct {
 	api.NackFrame
-	Lease *api.Duration `json:"lease"`
+	Lease  *api.Duration `json:"lease"`
+	Paused bool          `json:"paused"`
 }
 
 func newFakeQueue(t *testing.T, mode string, lease time.Duration) (*fakeQueue, *httptest.Server) {
 	t.Helper()
-	q := &fakeQueue{mode: mode, lease: lease, changed: make(chan struct{})}
+	q := &fakeQueue{mode: mode, lease: lease, log: "00000000000000a1", paused: map[*websocket.Conn]bool{}, changed: make(chan struct{})}
 	mux := http.NewServeMux()
 	var sessions sync.WaitGroup
 	mux.HandleFunc("GET /v1/queues/q/consume", func(w http.ResponseWriter, r *http.Request) {
@@ -90,7 +93,7 @@ func (q *fakeQueue) serve(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	prefetch, _ := strconv.Atoi(r.URL.Query().Get("prefetch"))
-	q.send(conn, api.ConsumingFrame{Type: api.FrameConsuming, Queue: "q", Mode: q.mode, Prefetch: prefetch, Lease: api.Duration(q.lease)})
+	q.send(conn, api.ConsumingFrame{Type: api.FrameConsuming, Log: q.log, Queue: "q", Mode: q.mode, Prefetch: prefetch, Lease: api.Duration(q.lease)})
 	var pusher sync.WaitGroup
 	pusher.Go(func() { q.push(ctx, conn, prefetch) })
 	pusher.Go(func() { ping(ctx, conn) })
@@ -157,7 +160,7 @@ func (q *fakeQueue) push(ctx context.Context, conn *websocket.Conn, prefetch int
 		q.delivery++
 		frame := api.DeliveriesFrame{Type: api.FrameDeliveries}
 		for _, m := range q.messages {
-			if m.receipt != "" || outstanding >= prefetch || (q.mode == "fifo" && busy[m.key]) {
+			if m.receipt != "" || q.paused[conn] || outstanding >= prefetch || (q.mode == "fifo" && busy[m.key]) {
 				continue
 			}
 			outstanding++
@@ -184,10 +187,16 @@ func (q *fakeQueue) push(ctx context.Context, conn *websocket.Conn, prefetch int
 
 func (q *fakeQueue) receive(conn *websocket.Conn, data []byte) {
 	var f anyFrame
-	if err := json.Unmarshal(data, &f); err != nil {
+	if err := json.Unmarshal(data, &f); err != nil || f.Type == api.FrameWorking {
 		return
 	}
 	q.mu.Lock()
+	if f.Type == api.FrameFlow {
+		q.paused[conn] = f.Paused
+		q.wake()
+		q.mu.Unlock()
+		return
+	}
 	if q.refuse != nil && f.Type != api.FrameExtend {
 		problem := q.refuse
 		q.mu.Unlock()

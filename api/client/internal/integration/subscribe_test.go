@@ -346,7 +346,7 @@ func TestSubscribePointMoved(t *testing.T) {
 			r := newRiver(t)
 			r.publish(0, 10)
 			var got seen
-			stop := r.subscribe(t, client.SubscribeConfig{From: "earliest", Point: "p"}, func(_ context.Context, m client.Message) error {
+			stop := r.subscribe(t, client.SubscribeConfig{From: "earliest", Point: "p", CommitEvery: 1}, func(_ context.Context, m client.Message) error {
 				got.add(m)
 				return nil
 			})
@@ -371,7 +371,7 @@ func TestCommitIsRepeated(t *testing.T) {
 	r.stream.FailCommits(&eventstore.Error{Code: eventstore.DatabaseUnavailable, Message: "Away.", Index: -1})
 	r.publish(0, 5)
 	var got seen
-	stop := r.subscribe(t, client.SubscribeConfig{From: "earliest", Point: "p"}, func(_ context.Context, m client.Message) error {
+	stop := r.subscribe(t, client.SubscribeConfig{From: "earliest", Point: "p", CommitEvery: 1}, func(_ context.Context, m client.Message) error {
 		got.add(m)
 		return nil
 	})
@@ -411,30 +411,6 @@ func TestSubscribeCommitsRarely(t *testing.T) {
 	require.Eventually(t, func() bool { return got.len() == 120 }, timeout, time.Millisecond)
 	require.NoError(t, stop())
 	require.EqualValues(t, 110, r.stream.Committed("p"))
-}
-
-// A busy subscription commits at most every 25 ms. A commit held back by that limit is still sent, even if no further
-// message arrives.
-func TestBusySubscriptionMergesCommits(t *testing.T) {
-	t.Parallel()
-	r := newRiver(t)
-	r.publish(0, 200)
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	work := time.NewTicker(time.Millisecond)
-	defer work.Stop()
-	began, ended := time.Now(), make(chan error, 1)
-	go func() {
-		config := client.SubscribeConfig{From: "earliest", Point: "p", MaxBatch: 2}
-		ended <- r.SubscribeBatches(ctx, "s", config, func(context.Context, []client.Message) error {
-			<-work.C
-			return nil
-		})
-	}()
-	require.Eventually(t, func() bool { return r.stream.Committed("p") == 200 }, timeout, time.Millisecond)
-	require.LessOrEqual(t, r.stream.Commits(), int(time.Since(began)/(25*time.Millisecond))+3)
-	cancel()
-	require.NoError(t, <-ended)
 }
 
 // When a subscription stops, running handlers get the Grace period to finish, and are then cancelled.

@@ -136,5 +136,4 @@ def is_retry(message: Message) -> bool:
 
 
 def is_last_retry(message: Message) -> bool:
-    """Is true for every retry if the broker is older than 1.9.0."""
     return message.attempt > 1 and not message.fields.get("moreAttempts")

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from leat._batch_retries import RetryBatches
-from leat._errors import BatchError, Error, Nack, Snooze, Stop, decisive, is_release, reason, refusal, stack
+from leat._errors import BatchError, Error, Nack, Snooze, Stop, decisive, is_release, reason, refusal, stack, too_old
 from leat._message import Message, read
 from leat._payload import PayloadError
 from leat._reader import Item, Reader, Work
@@ -46,8 +46,6 @@ class Consumer(Reader):
         isolate_retries: bool,
     ) -> None:
         super().__init__(client, "/v1/queues/{name}/consume", work, parameters)
-        self.working = False
-        """whether the broker wants to know which messages are in handlers"""
         self.finished: list[str] = []
         """receipts whose handlers have returned since the last working frame"""
         self.spared: list[str] = []
@@ -73,12 +71,8 @@ class Consumer(Reader):
         self.urgent: list[str] = []
         """receipts that arrived with little left of their leases"""
         self.extend_now = asyncio.Event()
-        self.snooze = self.stacks = False
-        """whether the broker accepts a delay in a release, and a stack in a nack"""
         self.extend_every = 10.0
         self.extend_at = 0.0
-        self.flow = False
-        """whether the broker can pause deliveries"""
         self.paused: bool | None = None
         """the pause state last sent on this connection"""
         self.stall: asyncio.TimerHandle | None = None
@@ -104,14 +98,14 @@ class Consumer(Reader):
             log.warning(text, self.name(), ", ".join(receipts))
 
     def begin(self, frame: ConsumingFrame) -> None:
-        if self.log not in ("", frame.get("log")):  # in another log, earlier receipts mean something else
+        if "log" not in frame:  # it may refuse snoozes and nacks too, but only after their handlers have run
+            raise too_old()
+        if self.log != frame["log"]:  # in another log, earlier receipts mean something else
             self._take_back(list(self.held))
             self.settlements = {}
         self.fifo = frame["mode"] == "fifo"
         self.extend_every = seconds("lease", frame["lease"]) / 3  # leaves time for two retries
-        self.working, self.finished = frame.get("working", False), []
-        self.flow, self.paused, self.returning = frame.get("flow", False), None, False
-        self.snooze, self.stacks = frame.get("snooze", False), frame.get("stacks", False)
+        self.finished, self.paused, self.returning = [], None, False
         self.sent, self.acking, self.extensions, self.urgent = {}, False, {}, []
         self.extend_at = self.loop.time() + self.extend_every
         if self.expiry:
@@ -148,7 +142,7 @@ class Consumer(Reader):
         """
         if self.expiry:
             return  # already handled: there was no new connection since the last disconnect
-        announced = self.working and error.problem is not None
+        announced = error.problem is not None
         self.spared = [receipt for receipt, item in self.held.items() if announced and item in self.running]
         self._take_back(list(self.held.keys() - set(self.spared)))
         self.settlements = {receipt: how for receipt, how in self.settlements.items() if how is ACK}
@@ -184,7 +178,7 @@ class Consumer(Reader):
         """
         since = self.loop.time() - 3 * self.extend_every
         unsettled = (item for receipt, item in self.held.items() if receipt not in self.settlements)
-        if self.flow and any(item.received <= since and item not in self.running for item in unsettled):
+        if any(item.received <= since and item not in self.running for item in unsettled):
             self._release(self.drop())
             self.returning = True
 
@@ -195,12 +189,11 @@ class Consumer(Reader):
 
     def stop(self) -> None:
         super().stop()
-        if self.flow:  # an older broker would deliver the released messages again at once
-            self._release(self.drop())
-            self.sendable.set()  # the pause must not wait for the response to a settlement
+        self._release(self.drop())
+        self.sendable.set()  # the pause must not wait for the response to a settlement
 
     def _refuses_deliveries(self) -> bool:
-        return self.returning or (self.flow and self.stopped.done())
+        return self.returning or self.stopped.done()
 
     def _stalled(self) -> None:
         self.stalled = True
@@ -269,7 +262,7 @@ class Consumer(Reader):
 
     async def _tell_working(self, started: list[str]) -> None:
         """Reports the messages in handlers, so that a crash counts an attempt only for them."""
-        if self.working and self.socket:
+        if self.socket:
             frame, self.finished = {"type": "working", "started": started, "finished": self.finished}, []
             with suppress(Error):  # the listener notices a broken connection
                 await self.socket.send(frame)
@@ -299,11 +292,10 @@ class Consumer(Reader):
 
     def _finish(self, item: Item, raised: BaseException | None) -> None:
         receipt, error = item.message.fields["receipt"], None if raised is None else decisive(raised)
-        if self.working:
-            self.finished.append(receipt)
+        self.finished.append(receipt)
         if isinstance(error, Stop):
             self.stop()
-        if item.message.log not in ("", self.log):
+        if item.message.log != self.log:
             return  # in the present log, its receipt may name another message
         if raised is None or isinstance(error, Stop):
             self._settle(receipt, ACK)  # ack even after a lost lease: the broker decides if it is too late
@@ -315,25 +307,18 @@ class Consumer(Reader):
         else:
             if not isinstance(error, Nack):
                 log.warning("%s: message %d was not handled", self.name(), item.message.id, exc_info=raised)
-            self._settle(receipt, self._accepted(settlement(raised)))
+            self._settle(receipt, settlement(raised))
         if self.fifo:  # later messages of the routing key must not overtake this one's redelivery
             if delivery_of(item) == self.delivery:
                 self.failed_keys.add(item.message.key)
             self._release(self.drop(lambda other: other.lane == item.lane))
 
-    def _accepted(self, how: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Leaves out what an older broker refuses. There, a snooze is a retry, which counts an attempt."""
-        if how["type"] == "release":
-            return {**how, "type": "nack", "reason": "snoozed"} if "delay" in how and not self.snooze else how
-        return {field: value for field, value in how.items() if field != "stack" or self.stacks}
-
     async def report(self, socket: Socket) -> bool:
         self.returning = self.returning and RELEASE in self.settlements.values()
-        if self.flow and self.paused != (paused := self.stalled or self._refuses_deliveries()):
+        if self.paused != (paused := self.stalled or self._refuses_deliveries()):
             if self.paused is None:
-                await self._tell_working(
-                    []
-                )  # tells the broker to start the processing timeout only when a handler starts
+                # This tells the broker to start the processing timeout only when a handler starts.
+                await self._tell_working([])
             self.paused = paused
             await socket.send({"type": "flow", "paused": paused})
         elif spared := [receipt for receipt in self.spared if receipt in self.held and receipt not in self.settlements]:

@@ -160,7 +160,7 @@ class Caching:
         return history
 
     def appended(self, stored: list[Published], request: bytes, log_id: str) -> None:
-        """Adds the events of a request, as a load would return them. Only a broker that checks bases dates them."""
+        """Adds the events of a request, as a load would return them. The broker dates no duplicate."""
         entity, self.entity = self.entity, None
         if not entity or not all("publishedAt" in result for result in stored):
             return

@@ -6,13 +6,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import date, time, timedelta
 from enum import Enum
-from typing import Any, Literal
+from typing import Any
 
-from leat._errors import Error
+from leat._errors import too_old
 from leat._message import Message, read
 from leat._payload import PayloadError, dumps
 from leat._transport import Transport
-from leat._values import OMIT_NONE, Key, jsonable
+from leat._values import Key, jsonable
 from leat.types import KeyGap, KeyPage, Published
 
 
@@ -31,7 +31,7 @@ class Snapshot:
 
     version: int
     state: Any
-    basis: str | None = field(default=None, metadata={OMIT_NONE: True})
+    basis: str | None = None
     """of the History from which the state was derived. Without it, the snapshot is ignored if it might predate an
     erasure in the key, a restore, or the stream's recreation."""
 
@@ -88,18 +88,16 @@ def naming(event: Message, error: PayloadError) -> PayloadError:
 
 
 async def load_from(client: Transport, stream: str, key: str, version: int) -> History:
-    return (await load_pages(client, stream, key, version))[0]
+    history, _ = await load_pages(client, stream, key, version)
+    if not history.gaps and len(history.messages) <= history.version - max(version, 1):
+        raise too_old()  # it reports no gaps, so the history would pass for complete
+    return history
 
 
 async def load_after(
     client: Transport, stream: str, key: str, snapshot: Snapshot | None, dedup_id: Key | None = None
 ) -> tuple[History, list[Published]]:
-    try:
-        history, appended = await load_pages(client, stream, key, 1, snapshot or Snapshot(0, None), dedup_id)
-    except Error as error:
-        if error.code != "unknown_field":
-            raise
-        return await load_from_older_broker(client, stream, key, snapshot), []
+    history, appended = await load_pages(client, stream, key, 1, snapshot or Snapshot(0, None), dedup_id)
     return (history if snapshot else replace(history, snapshot=None)), appended
 
 
@@ -130,41 +128,10 @@ async def load_pages(
         elif not page["first"] <= start <= page["version"]:  # retention or erasure invalidated the earlier pages
             start, messages, gaps = version, [], []
             continue
-        gaps += page.get("gaps") or ([] if snapshot else infer_gaps(page, max(start, 1)))
+        gaps += page.get("gaps") or ()
         messages += (read_event(fields, client._log) for fields in page["messages"])
         if "next" not in page or "appended" in page:
             before_gap = page.get("beforeGap", False)
             history = History(page["version"], first, messages, gaps, valid, basis, before_gap=before_gap)
             return history, list(page.get("appended") or ())
         start = page["next"]
-
-
-def infer_gaps(page: KeyPage, start: int) -> list[KeyGap]:
-    """Finds the gaps in a page of a broker that is too old to report them."""
-    gaps: list[KeyGap] = []
-
-    def up_to(next: int, cause: Literal["retention", "erasure"]) -> None:
-        nonlocal start
-        if next > start:
-            gaps.append({"from": start, "to": next - 1, "cause": cause})
-            start = next
-
-    up_to(page["first"], "retention")
-    for message in page["messages"]:
-        up_to(message["version"], "erasure")
-        start = message["version"] + 1
-    if "next" not in page:
-        up_to(page["version"] + 1, "erasure")
-    return gaps
-
-
-async def load_from_older_broker(client: Transport, stream: str, key: str, snapshot: Snapshot | None) -> History:
-    """Judges a snapshot by the gaps after it, for a broker that does not validate snapshots."""
-    if snapshot is None:
-        return await load_from(client, stream, key, 1)
-    last = snapshot.version
-    found = await load_from(client, stream, key, last)  # includes the snapshot's version: a restore may have lost it
-    if found.version < last or any(gap["cause"] != "retention" for gap in found.gaps):
-        return await load_from(client, stream, key, 1)
-    gaps: list[KeyGap] = [{**gap, "from": max(gap["from"], last + 1)} for gap in found.gaps if gap["to"] > last]
-    return replace(found, messages=[m for m in found.messages if m.version > last], gaps=gaps, snapshot=snapshot)

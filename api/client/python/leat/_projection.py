@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, NoReturn, TypeVar, cast
 
 from leat._batch_limit import BatchLimit
 from leat._database import ConnectionLost, Database, Interrupted, Outage, Refused
@@ -171,8 +171,7 @@ class Projection(Subscription):
     async def check(self, firsts: Mapping[int, Message], locked: list[int]) -> tuple[Rows, Alignment]:
         log_id = next(iter(firsts.values())).log if firsts else await self.log_of_broker()
         held = await self.database.run(self.offsets.lock, locked)
-        if log_id:
-            await self.database.run(self.offsets.bind, log_id)
+        await self.database.run(self.offsets.bind, log_id)
         body = {
             "offsets": [{"partition": n, "offset": offset, "messageId": id} for n, (offset, id) in held.rows.items()],
             "locked": locked,
@@ -183,21 +182,18 @@ class Projection(Subscription):
         try:
             result: Alignment = await self.client._send("POST", path, names, dumps(body).encode(), ALIGN_TIMEOUT)
         except Exception as error:
-            code = code_of_404(error)
-            # A 404 is not an error here: either an older broker lacks this endpoint, or the
-            # replication point or stream is missing, which the subscription handles.
-            result = {"discard": code in ("point_not_found", "channel_not_found")}
+            if not (isinstance(error, Error) and error.code in ("point_not_found", "channel_not_found")):
+                raise_outage(error)
+            result = {"discard": True}  # the subscription handles a missing point or stream
         held.rows |= {row["partition"]: (row["offset"], row["messageId"]) for row in result.get("store", [])}
         await self.database.run(self.offsets.save, held)
         return held.rows, result
 
     async def log_of_broker(self) -> str:
-        """Returns the ID of the broker's log, or "" if the broker is too old to have one."""
         try:
             identity = await self.client._send("GET", "/v1/log/identity", {}, None, ALIGN_TIMEOUT)
         except Exception as error:
-            code_of_404(error)
-            return ""
+            raise_outage(error)
         return str(identity["id"])
 
     async def handle_batch(self, batch: list[Message]) -> None:
@@ -332,13 +328,10 @@ class Projection(Subscription):
         return held.rows, list(rest)
 
 
-def code_of_404(error: Exception) -> str:
-    """Returns the code of the broker's own 404. Any other failure of a request is an Outage, also a proxy's 404."""
-    if not is_transient(error):
-        if not isinstance(error, Error):
-            raise error
-        if error.status == 404:
-            return error.code
+def raise_outage(error: Exception) -> NoReturn:
+    """Raises the failure of a request to the broker as an Outage, unless the program itself has caused it."""
+    if not (isinstance(error, Error) or is_transient(error)):
+        raise error
     raise Outage(error, "the broker to check the stored offsets") from error
 
 

@@ -114,8 +114,6 @@ class Reader(ABC):
         """whether the address has led to the broker at least once"""
         self.token_refused = False
         """whether the broker has refused the token since the latest connection began"""
-        self.causes = False
-        """whether the message of a handler is the cause of what it publishes"""
 
         self.ready: deque[Item] = deque()
         self.behind: dict[str, deque[Item]] = {}
@@ -273,9 +271,8 @@ class Reader(ABC):
         socket, frame = opening.result()
         try:
             self.socket, self.connected, self.token_refused = socket, True, False
-            self.causes = frame.get("causes", False) and self.client._auto_cause
             self.begin(frame)
-            self.log = frame.get("log", "")
+            self.log = frame["log"]
             await self._serve(socket)
         finally:
             self.socket = None
@@ -410,7 +407,7 @@ class Reader(ABC):
         if batch[0].undecodable and not self.decode:
             return batch[0].undecodable
         try:
-            cause = batch[0].message.id if self.causes and not self.work.max_batch else None
+            cause = batch[0].message.id if self.client._auto_cause and not self.work.max_batch else None
             with handling(self.client, cause, batch[0].message.log):
                 if self.threads:
                     result, error = await self._in_thread(self.threads, batch)

@@ -23,8 +23,6 @@ WINDOW = 1000
 """the maximum number of received but unhandled messages"""
 ACK_GAP = 0.005
 """the least time between acks that count as commits, so that a busy subscription sends one for many messages"""
-OPTIONAL = "windowBytes", "handover"
-"""the parameters that older brokers lack, the newest first"""
 SNOOZE_WARNING = (
     "snoozes and releases are only for queues: in a stream, they count as failures. "
     "Wait in the handler, or give the point a longer backoff and more attempts"
@@ -94,8 +92,8 @@ class Subscription(Reader):
         """the value of self.told when this connection began"""
         self.auto = False
         """whether the broker commits what is acked on this connection"""
-        self.offered = False
-        """whether the broker offers auto-commit, which is not enabled yet"""
+        self.auto_due = False
+        """whether this connection has yet to enable auto-commit"""
         self.received = 0
         """the offset after the last received message"""
         self.seen = 0
@@ -128,7 +126,7 @@ class Subscription(Reader):
         self.leaving.clear()
         self.window_full = False
         self.told = {} if self.group else {"": self.seen}
-        self.began, self.auto, self.offered = dict(self.told), False, self.commits and frame.get("autoCommit", False)
+        self.began, self.auto, self.auto_due = dict(self.told), False, self.commits
         if first or self.group or self.moved or self.seen < self.committed:
             # The buffered messages are obsolete: reassigned, skipped by the reset, or about to be
             # redelivered.
@@ -198,8 +196,6 @@ class Subscription(Reader):
             self.parameters["from"] = self.received
 
     async def is_final(self, error: Error) -> bool:
-        if error.code == "unknown_field" and any(self.parameters.pop(name, None) for name in OPTIONAL):
-            return False  # retry without the newest parameter, which older brokers reject
         if error.code != "point_taken" or self.named:
             return await super().is_final(error)
         # Our own earlier, dropped connection may have reached the broker late and taken over the
@@ -285,7 +281,6 @@ class Subscription(Reader):
         if not self.report_failures:
             return await self._call_handler(batch)
         withdrawn = self.withdrawn
-        self.revoked.discard((None, 0))  # older brokers do not identify assignments: a revocation lasts one batch
         batch = [item for item in batch if tenure(item) not in self.revoked]
         if len(batch) > 1:
             result = await self._call_handler(batch)
@@ -350,16 +345,15 @@ class Subscription(Reader):
                 frame["offset"] = next - 1
             self.leaving.remove(lease)
             del self.progress[lease]
-            if self.parameters.get("handover"):
-                await socket.send(frame)
+            await socket.send(frame)
             return True
         return False
 
     async def report(self, socket: Socket) -> bool:
         if self.leaving and await self._hand_over(socket):
             return True
-        if self.offered:
-            self.auto, self.offered = True, False
+        if self.auto_due:
+            self.auto, self.auto_due = True, False
             await socket.send({"type": "autoCommit"})
         if self.auto and self.stopped.done():  # make the last commit explicit, to get it confirmed
             self.auto, self.told = False, self.began

@@ -51,8 +51,6 @@ class Transport:
         self._auto_cause = auto_cause
         self._log = ""
         """the log ID in the latest response"""
-        self._no_basis_until = 0.0
-        """until this monotonic time, update sends no basis, because the broker is older than 1.6.0"""
 
     async def close(self) -> None:
         """Closes the connections."""

@@ -25,7 +25,7 @@ select leat.publish(%s::text, decode(%s::text, 'base64'), %s::text, %s::text::js
     coalesce(%s::text::timestamptz, clock_timestamp() + %s::text::interval),
     %s::text, %s::bigint[]) as id
 from set_config('leat.client', %s::text, true)"""
-"""leat.publish takes the client's name from a setting, which older brokers ignore"""
+"""leat.publish takes the client's name from a setting"""
 
 Statement = tuple[str, tuple[object, ...]]
 

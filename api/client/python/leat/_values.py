@@ -17,9 +17,6 @@ Duration = float | timedelta | str
 
 Key = str | UUID
 
-OMIT_NONE = "leat.omit_none"
-"""in the metadata of a dataclass field: JSON omits its None, which a program with an older client may not expect"""
-
 _UNITS = {
     name: factor
     for names, factor in {
@@ -82,8 +79,7 @@ def moment(name: str, value: datetime | None) -> str | None:
 def jsonable(value: Any) -> Any:
     """Converts a value that the json module cannot serialize."""
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        items = ((field, getattr(value, field.name)) for field in dataclasses.fields(value))
-        return {field.name: item for field, item in items if item is not None or OMIT_NONE not in field.metadata}
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     match value:
         case UUID() | Decimal():
             return str(value)

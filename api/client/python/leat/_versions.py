@@ -277,15 +277,13 @@ class EventStore(Transport):
             except Error as error:
                 if error.uncertain and not dedup_id:
                     error.retryable = False  # a retry could apply the update twice
-                if basis and error.code == "unknown_field":
-                    self._no_basis_until = time.monotonic() + 60  # only for a minute, since the broker may be upgraded
                 raise
             if caching:
                 caching.appended(stored, body, self._log)
             return stored
 
         async def decide_and_append() -> list[Published]:
-            if caching and self._no_basis_until < time.monotonic() and (remembered := caching.remembered()):
+            if caching and (remembered := caching.remembered()):
                 stored = await self._try_remembered(
                     remembered, sharing, lambda: decide(caching.resume(decoded(sharing.untouched(remembered)))), append
                 )
@@ -321,7 +319,7 @@ class EventStore(Transport):
         except (PayloadError, Nack):  # the decoder's refusal, too
             return []
         except Error as error:
-            if error.code not in ("version_conflict", "dedup_conflict", "unknown_field"):
+            if error.code not in ("version_conflict", "dedup_conflict"):
                 raise
             return []
 
@@ -354,13 +352,7 @@ class EventStore(Transport):
             if not payloads:
                 return []
             try:
-                if history.basis and self._no_basis_until < time.monotonic():
-                    try:
-                        return await append(history.version, history.basis, payloads)
-                    except Error as error:
-                        if error.code != "unknown_field":  # unknown_field: an older broker, which checks only versions
-                            raise
-                return await append(history.version, None, payloads)
+                return await append(history.version, history.basis, payloads)
             except Error as error:
                 # Retry only if the key's history has changed. Otherwise the conflict means that
                 # some, but not all, of the payloads were duplicates, and it would repeat forever.
@@ -421,12 +413,7 @@ class EventStore(Transport):
         If the response is lost, it repeats the report for up to a minute, and the attempt counts once.
         """
         report = {"reason": reason, "reportId": 1 + random.SystemRandom().getrandbits(31)}
-        try:
-            return await retry_until_known(self, lambda: self._send_failure(stream, point, message, report), [])
-        except Error as error:
-            if error.code != "unknown_field":  # unknown_field: an older broker, which cannot deduplicate retries
-                raise
-        return await self._send_failure(stream, point, message, {"reason": reason})
+        return await retry_until_known(self, lambda: self._send_failure(stream, point, message, report), [])
 
     async def _send_failure(self, stream: str, point: str, message: Message, report: Mapping[str, Any]) -> PointOutcome:
         if message.offset > 0:  # commit earlier messages: only the first uncommitted one can be reported as failed

@@ -90,16 +90,14 @@ class Broker:
         self.url: str = loan["url"]
         self.database_url: str = loan["databaseUrl"]
         """of the broker's database, where the application may create its tables"""
-        self._application_url_file: str | None = loan.get("applicationUrlFile")
+        self._application_url_file = Path(loan["applicationUrlFile"])
         self.client = Client(self.url, name="test")
 
     @property
     def application_url(self) -> str:
         """of the same database as database_url, with a port and a password instead of a Unix socket. Every driver and
         ORM parses that form"""
-        if not self._application_url_file:
-            raise RuntimeError("application_url needs a leat sandbox of version 1.6.0 or later")
-        return Path(self._application_url_file).read_text().strip()
+        return self._application_url_file.read_text().strip()
 
     def __enter__(self) -> Self:
         return self

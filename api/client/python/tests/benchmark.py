@@ -1,6 +1,6 @@
 """Compares the CPU time of this client with that of a release: `"$(.ci/python)" api/client/python/tests/benchmark.py`
 
-It needs bin/leat. An argument names another release than 1.5.0. The two clients take turns on one broker.
+It needs bin/leat. An argument names another release than the last one. The two clients take turns on one broker.
 """
 
 from __future__ import annotations
@@ -62,8 +62,10 @@ ROWS = {
 }
 
 
-def main(release: str = "1.5.0") -> None:
-    commit = next(line.split()[1] for line in (ROOT / ".ci/releases").open() if line.split()[:1] == [release])
+def main(release: str = "") -> None:
+    releases = dict(line.split()[:2] for line in (ROOT / ".ci/releases").open() if line[0].isdigit())
+    release = release or list(releases)[-1]
+    commit = releases[release]
     with tempfile.TemporaryDirectory() as work:
         old, new = Path(work, "old"), Path(work, "new")
         archive = subprocess.check_output(["git", "archive", "--prefix=old/leat/", f"{commit}:{PACKAGE}"], cwd=ROOT)

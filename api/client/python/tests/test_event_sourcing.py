@@ -39,7 +39,6 @@ def proxy(broker: Broker, serve: Callable[[str, Forward], tuple[int, Any] | None
                     response = connection.getresponse()
                     return response.status, json.load(response)
 
-            forward.body = body  # type: ignore[attr-defined]
             if response := serve(self.requestline, forward):
                 self.send_response(response[0])
                 self.send_header(
@@ -178,9 +177,7 @@ def overlapping_updates_get_the_same_result(s: Stage) -> None:
 
 
 def a_trimmed_history_is_not_decided_on(s: Stage) -> None:
-    def as_an_older_broker(request: str, forward: Forward) -> tuple[int, Any]:
-        if "snapshot=" in request:
-            return 400, {"status": 400, "title": "Bad Request", "code": "unknown_field", "detail": "snapshot"}
+    def without_gaps(_: str, forward: Forward) -> tuple[int, Any]:
         status, response = forward()
         return status, {name: value for name, value in response.items() if name != "gaps"}
 
@@ -196,14 +193,15 @@ def a_trimmed_history_is_not_decided_on(s: Stage) -> None:
         update | {"snapshot": {"version": 1005, "state": "valid"}},
         update | {"snapshot": {"version": 1003, "state": "outdated"}},
     )
-    refused, allowed, loaded, valid, outdated = seen = calls(s, *made)
+    refused, allowed, loaded, valid, outdated = calls(s, *made)
     assert refused == outdated == {"error": "history_trimmed"} and valid["state"] == "valid"
     assert (allowed["first"], len(allowed["events"]), allowed["stored"]) == (4, 1001, [])
     erasure = {"from": 1004, "to": 1004, "cause": "erasure"}
     assert allowed["gaps"][:2] == [{"from": 1, "to": 3, "cause": "retention"}, erasure]
     assert loaded["gaps"][:2] == [{"from": 3, "to": 3, "cause": "retention"}, erasure]
-    with proxy(s.broker, as_an_older_broker) as url:
-        assert [call | {"basis": ""} for call in calls(s, *made, url=url)] == [call | {"basis": ""} for call in seen]
+    with proxy(s.broker, without_gaps) as url:
+        whole, partial = calls(s, *({"method": "load", "key": "ann", "from": n} for n in (1005, 1004)), url=url)
+    assert len(whole["events"]) == 1 and "too old" in partial["error"].replace("_", " ")
 
 
 def a_snapshot_may_cover_what_was_trimmed(s: Stage) -> None:
@@ -347,38 +345,6 @@ def a_repeated_update_with_a_cache_returns_its_first_result(s: Stage) -> None:
     assert [call["stored"] for call in seen] == [[1, 2], *[[1, 2], []] * 3]
 
 
-def a_cache_is_not_trusted_with_an_older_broker(s: Stage) -> None:
-    def as_1_5_0(request: str, forward: Forward) -> tuple[int, Any]:
-        refused = len(requests) >= 2 and b"expectedBasis" in forward.body  # type: ignore[attr-defined]
-        requests.append("x" if refused else "L" if request.startswith("GET") else "A")
-        unknown = {"status": 400, "title": "Bad Request", "code": "unknown_field", "detail": "expectedBasis"}
-        return (400, unknown) if refused else forward()
-
-    s.declare("stream", versioned=True)
-    for key, first, expected in ("ann", 0, "LA xLA LA"), ("bob", 2, "..LxA LA LA"):  # a full cache, and an empty one
-        requests = ["."] * first
-        with proxy(s.broker, as_1_5_0) as url:
-            seen = calls(s, *[book(1, key)] * 3, url=url)
-        assert ("".join(requests), seen[2]["stored"]) == (expected.replace(" ", ""), [3])
-
-
-def a_retry_at_an_older_broker_stores_nothing_twice(s: Stage) -> None:
-    def lose_and_refuse(request: str, forward: Forward) -> tuple[int, Any] | None:
-        if request.startswith("GET") or b"expectedBasis" not in forward.body:  # type: ignore[attr-defined]
-            return forward()
-        if len(responses) == answered + 1:
-            return 400, {"status": 400, "title": "Bad Request", "code": "unknown_field", "detail": "expectedBasis"}
-        responses.append(forward())
-        return responses[-1] if len(responses) <= answered else None
-
-    s.declare("stream", versioned=True)
-    for key, answered in ("ann", 0), ("bob", 1):  # on a loaded state, and on a cached one
-        responses: list[tuple[int, Any]] = []
-        with proxy(s.broker, lose_and_refuse) as url:
-            seen = calls(s, *[book(1, key)] * (answered + 1), url=url)
-        assert "error" in seen[-1] and s.api.load(s.channel, key).version == answered + 1
-
-
 def a_replacement_survives_a_lost_response(s: Stage) -> None:
     def lose_the_first_response(_: str, forward: Forward) -> tuple[int, Any] | None:
         responses.append(forward())
@@ -412,8 +378,6 @@ SCENARIOS = [
     a_shared_key_is_loaded_first,
     a_cache_forgets,
     a_repeated_update_with_a_cache_returns_its_first_result,
-    a_cache_is_not_trusted_with_an_older_broker,
-    a_retry_at_an_older_broker_stores_nothing_twice,
     a_replacement_survives_a_lost_response,
 ]
 

@@ -1,4 +1,4 @@
-"""A consumer's leases, against a broker that is slow to respond."""
+"""A consumer against a fake broker: one that is slow to respond, and one that is too old."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def test_leases_are_extended_while_an_ack_waits() -> None:
         async def serve(request: web.Request) -> web.WebSocketResponse:
             socket = web.WebSocketResponse()
             await socket.prepare(request)
-            await socket.send_json({"type": "consuming", "mode": "standard", "lease": "1s"})
+            await socket.send_json({"type": "consuming", "mode": "standard", "lease": "1s", "log": "00000000000000a1"})
             until = (datetime.now(UTC) + timedelta(hours=1)).isoformat()
             deliveries = [
                 {"receipt": f"9:{id}", "messageId": id, "routingKey": "", "payload": id, "leaseUntil": until}
@@ -29,7 +29,9 @@ def test_leases_are_extended_while_an_ack_waits() -> None:
             await socket.send_json({"type": "deliveries", "deliveries": deliveries}, dumps=dumps)
             while (await socket.receive_json())["type"] != "ack":
                 pass
-            extended.set_result((await socket.receive_json())["receipts"])
+            while (frame := await socket.receive_json())["type"] != "extend":
+                pass
+            extended.set_result(frame["receipts"])
             await socket.close(code=4500)
             return socket
 
@@ -43,5 +45,23 @@ def test_leases_are_extended_while_an_ack_waits() -> None:
             with pytest.raises(leat.Error, match="4500"):
                 await client.consume("q", handle, concurrency=2)
         assert extended.result() == ["9:2"]
+
+    asyncio.run(main())
+
+
+def test_a_consumer_refuses_a_broker_that_names_no_log() -> None:
+    async def serve(request: web.Request) -> web.WebSocketResponse:
+        socket = web.WebSocketResponse()
+        await socket.prepare(request)
+        await socket.send_json({"type": "consuming", "mode": "standard", "lease": "1s"})
+        await socket.receive()
+        return socket
+
+    async def main() -> None:
+        app = web.Application()
+        app.router.add_get("/v1/queues/q/consume", serve)
+        async with Server(app) as server, leat.AsyncClient(str(server.make_url(""))) as client, asyncio.timeout(60):
+            with pytest.raises(leat.Error, match="too old"):
+                await client.consume("q", print)
 
     asyncio.run(main())

@@ -77,18 +77,6 @@ def a_lost_failure_report_counts_once(s: Stage) -> None:
     assert reader.process.wait(60) != 0 and len(reader.said("begin", "id")) == 3
 
 
-def an_older_broker_gets_failure_reports_without_ids(s: Stage) -> None:
-    s.declare("stream")
-    s.call("PUT", "streams/{name}/points/p", {"from": "earliest"})
-    s.call("PATCH", "streams/{name}/points/p", {"maxAttempts": 2, "retry": QUICK})
-    s.publish("throw")
-    network = s.network()
-    network.rewrite = lambda request: request.replace(b'"reportId"', b'"newField"')  # makes it an unknown field
-    reader = s.start("subscribe", report=True, url=network.url)
-    assert reader.process.wait(60) != 0 and len(reader.said("begin", "id")) == 2
-    assert "no order 7" in s.point()["paused"]
-
-
 def a_conflict_is_certain_after_lost_responses(s: Stage) -> None:
     s.declare("stream", versioned=True)
     network, requests = s.network(), count()
@@ -143,7 +131,6 @@ SCENARIOS = [
     cuts_keep_the_order_of_a_group,
     nothing_begins_after_its_lease_on_a_silent_link,
     a_lost_failure_report_counts_once,
-    an_older_broker_gets_failure_reports_without_ids,
     a_conflict_is_certain_after_lost_responses,
     a_handover_outlasts_the_new_member,
     pytest.param(a_dead_connection_is_replaced, marks=pytest.mark.skipif(not FAULTS, reason="clients wait for 45 s")),

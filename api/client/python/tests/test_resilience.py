@@ -82,14 +82,6 @@ def a_backlog_of_large_messages_fills_one_window(s: Stage) -> None:
     assert reader.says(len(ids), "end", "id") == ids
 
 
-def an_older_broker_has_no_window_in_bytes(s: Stage) -> None:
-    s.declare("stream")
-    ids = s.publish("")
-    network = s.network()
-    network.rewrite = lambda request: request.replace(b"windowBytes=", b"newParameter=")
-    assert s.start("subscribe", url=network.url).says(1, "end", "id") == ids
-
-
 def readers_outlast_the_responses_of_a_proxy(s: Stage) -> None:
     def outage() -> Callable[[bytes], bytes | None]:
         problem = b'{"type": "about:blank", "title": "Forbidden", "status": 403}'
@@ -212,7 +204,6 @@ def a_proxy_from_the_environment_is_used(s: Stage) -> None:
 SCENARIOS = [
     a_stall_costs_only_running_messages_an_attempt,
     a_backlog_of_large_messages_fills_one_window,
-    an_older_broker_has_no_window_in_bytes,
     readers_outlast_the_responses_of_a_proxy,
     a_failure_report_outlasts_the_response_of_a_proxy,
     a_wrong_url_ends_a_reader_at_once,

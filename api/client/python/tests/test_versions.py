@@ -138,9 +138,7 @@ def test_a_cancelled_update_does_not_spoil_the_cache(broker: Broker, name: str) 
 
 
 def test_a_history_is_before_a_gap_until_the_next_append(broker: Broker, name: str) -> None:
-    def with_a_gap_after_version_1(request: str, forward: Forward) -> tuple[int, Any]:
-        if older and "snapshot=" in request:
-            return 400, {"status": 400, "title": "Bad Request", "code": "unknown_field", "detail": "snapshot"}
+    def with_a_gap_after_version_1(_: str, forward: Forward) -> tuple[int, Any]:
         status, response = forward()
         return status, response | ({"beforeGap": True} if response.get("version") == 1 else {})
 
@@ -162,10 +160,9 @@ def test_a_history_is_before_a_gap_until_the_next_append(broker: Broker, name: s
             for stream in name, snapshots.stream:
                 direct.declare(stream, kind="stream", policy={"versioned": True})
             direct.append(name, "ann", 100, expected_version=0)
-        for older in True, False:
-            assert client.load(name, "ann").before_gap, older
-            assert client.load(name, "ann", snapshot=leat.Snapshot(1, 100)).before_gap, older
-            assert flags(snapshots=snapshots) == [True], older
+        assert client.load(name, "ann").before_gap
+        assert client.load(name, "ann", snapshot=leat.Snapshot(1, 100)).before_gap
+        assert flags(snapshots=snapshots) == [True]
 
         assert flags(cache=cache) == [True]  # loads the key, and appends nothing
         assert flags(1, cache=cache) == [True]  # decides on the cached state

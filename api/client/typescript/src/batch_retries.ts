@@ -158,7 +158,6 @@ function isRetry({ attempt, probeFailed = false }: Message): boolean {
   return attempt > 1 || probeFailed
 }
 
-/** Is true for every retry if the broker is older than 1.9.0. */
 function isLastRetry({ attempt, moreAttempts }: Message): boolean {
   return attempt > 1 && !moreAttempts
 }

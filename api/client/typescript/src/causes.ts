@@ -45,7 +45,7 @@ export async function handling(
   message: { messageId: number; log?: string },
   handler: () => unknown,
 ): Promise<unknown> {
-  if (!storage || !client.recordsCauses || client.options.autoCause === false) {
+  if (!storage || client.options.autoCause === false) {
     return withoutCause(handler)
   }
   const call: Handling = { client, id: message.messageId, log: message.log }

@@ -1,9 +1,8 @@
 import { RetryBatches, shareEqualOutcomes } from './batch_retries.js'
 import { type Decode, type DecodeOptions, decoding } from './decode.js'
 import { milliseconds } from './duration.js'
-import { type LeatError, refusal } from './error.js'
+import { type LeatError, refusal, tooOld } from './error.js'
 import {
-  accepted,
   ack,
   BatchError,
   decisive,
@@ -91,15 +90,11 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   /** Whether another settlement may be ready to be sent. */
   private sendable = false
   private lastId = 0
-  /** Whether the broker accepts a delay in a release, and a stack in a nack. */
-  private accepts = { snooze: false, stacks: false }
   private readonly decode?: Decode
   private handlers = 0
   private dispatching = false
   /** Whether the last handler that began needs to run alone. */
   private alone = false
-  /** Whether the broker wants to know which messages are in handlers. */
-  private working = false
   /** Receipts whose handlers have returned since the last working frame. */
   private finished: string[] = []
   private connected = false
@@ -111,8 +106,6 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   private stopped = false
   private extending?: ReturnType<typeof setInterval>
   private graceTimer?: ReturnType<typeof setTimeout>
-  /** Whether the broker can pause deliveries. */
-  private flow = false
   /** The pause state last sent on this connection. */
   private paused?: boolean
   /** Runs while all handlers are busy. */
@@ -171,15 +164,14 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     this.graceTimer = setTimeout(() => this.abort(), grace)
     if (this.running.size === 0) {
       this.end()
-    } else if (this.flow) {
-      // An older broker, which cannot pause, would deliver the released messages again at once.
+    } else {
       this.releaseWaiting(() => true)
       this.tell()
     }
   }
 
   private refusesDeliveries(): boolean {
-    return this.returning || (this.flow && this.stopped)
+    return this.returning || this.stopped
   }
 
   protected override query() {
@@ -194,14 +186,14 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   }
 
   protected override begin(frame: Schemas['ConsumingFrame']): void {
+    if (!frame.log) {
+      throw tooOld() // it may refuse snoozes and nacks too, but only after their handlers have run
+    }
     this.fifo = frame.mode === 'fifo'
     this.connected = true
-    this.working = frame.working ?? false
     this.finished = []
-    this.flow = frame.flow ?? false
     this.paused = undefined
     this.returning = false
-    this.accepts = { snooze: frame.snooze ?? false, stacks: frame.stacks ?? false }
     this.extensions.clear()
     this.sent.clear()
     this.acking = false
@@ -209,12 +201,10 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     this.lease = milliseconds(frame.lease)
     this.extending = setInterval(() => this.extend(), this.lease / 3) // a third of the lease leaves time for two retries
     clearTimeout(this.expiry)
-    if (this.held.size > 0 || this.flow) {
-      // Report which messages are being handled, even if none are: any report makes the broker start a message's
-      // processing timeout only when its handler starts.
-      this.tellWorking([...this.held.values()].filter((held) => this.running.has(held)))
-      this.extend()
-    }
+    // Report which messages are being handled, even if none are: any report makes the broker start a message's
+    // processing timeout only when its handler starts.
+    this.tellWorking([...this.held.values()].filter((held) => this.running.has(held)))
+    this.extend()
   }
 
   /** If the broker has announced the end, the messages in handlers keep their leases, which the next connection extends. */
@@ -223,7 +213,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       return
     }
     this.connected = false
-    if (this.working && error.problem) {
+    if (error.problem) {
       clearInterval(this.extending)
       this.waiting = []
       for (const [receipt, held] of this.held) {
@@ -432,9 +422,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     for (const held of batch) {
       this.running.delete(held)
       this.settle(held, outcomes.get(held) ?? ack)
-      if (this.working) {
-        this.finished.push(held.message.receipt)
-      }
+      this.finished.push(held.message.receipt)
     }
     this.tell()
     if (this.stopped && this.running.size === 0) {
@@ -470,10 +458,8 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
 
   /** Reports the messages in handlers, so that a crash counts an attempt only for them. */
   private tellWorking(batch: Held<T>[]): void {
-    if (this.working) {
-      this.write({ type: 'working', started: batch.map(({ message }) => message.receipt), finished: this.finished })
-      this.finished = []
-    }
+    this.write({ type: 'working', started: batch.map(({ message }) => message.receipt), finished: this.finished })
+    this.finished = []
   }
 
   /** Returns the settlement for message number i of a handler that has thrown. */
@@ -499,7 +485,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
 
   private settle(held: Held<T>, how: Settlement): void {
     const { receipt, key, log } = held.message
-    if (log && log !== this.log) {
+    if (log !== this.log) {
       return // in the present log, its receipt may name another message
     }
     if (how !== ack) {
@@ -519,7 +505,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   protected override report() {
     this.returning &&= [...this.settlements.values()].includes(release)
     const paused = this.stalled || this.refusesDeliveries()
-    if (this.flow && this.paused !== paused) {
+    if (this.paused !== paused) {
       this.paused = paused
       return { frame: { type: 'flow', paused }, responded: false }
     }
@@ -531,7 +517,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     this.sent.set(++this.lastId, next)
     this.acking ||= next.how === ack
     // Settlements do not wait for each other, so that they can share a commit.
-    return { frame: { ...accepted(next.how, this.accepts), id: this.lastId, receipts: next.receipts }, responded: false }
+    return { frame: { ...next.how, id: this.lastId, receipts: next.receipts }, responded: false }
   }
 
   protected override unconfirmed(): boolean {
@@ -626,7 +612,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   private extend(): void {
     // If a message has waited a whole lease period, release it to other consumers. Release all waiting messages, with
     // deliveries paused, to preserve their order.
-    if (this.flow && this.waiting.some(({ received }) => performance.now() - received >= this.lease)) {
+    if (this.waiting.some(({ received }) => performance.now() - received >= this.lease)) {
       this.releaseWaiting(() => true)
       this.returning = true
       this.tell()

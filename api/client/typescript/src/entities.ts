@@ -180,7 +180,7 @@ export class Caching<T, S> {
     return { ...history, state: entity.state }
   }
 
-  /** Adds the events of a request, as a load would return them. Only a broker that checks bases dates them. */
+  /** Adds the events of a request, as a load would return them. The broker dates no duplicate. */
   appended(stored: Published[], request: string): void {
     const { entity } = this
     this.entity = undefined

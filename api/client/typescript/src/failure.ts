@@ -146,14 +146,6 @@ export function failureOf(error: unknown, thrown = error): Settlement {
   return { type: 'nack', ...describe(error), stack: stackOf(thrown) }
 }
 
-/** Leaves out what an older broker refuses. There, a snooze is a retry, which counts an attempt. */
-export function accepted(how: Settlement, broker: { snooze: boolean; stacks: boolean }): Settlement {
-  if (how.type === 'release' && how.delay && !broker.snooze) {
-    return { type: 'nack', delay: how.delay, reason: 'snoozed' }
-  }
-  return broker.stacks ? how : { ...how, stack: undefined }
-}
-
 const mostStack = 8192 // maximum size of a stack trace that the broker stores, in bytes
 const mostCauses = 20
 

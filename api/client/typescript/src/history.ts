@@ -1,7 +1,7 @@
 // The messages of a routing key in a versioned stream.
 
 import { shareClass } from './copies.js'
-import { LeatError } from './error.js'
+import { tooOld } from './error.js'
 import { type ContentOptions, type Received, received } from './payload.js'
 import type { Sender } from './transport.js'
 import type { Published, Schemas } from './types.js'
@@ -69,22 +69,9 @@ export async function loadAfter<T, S>(
   snapshot?: Snapshot<S>,
   dedupId?: string,
 ): Promise<Loaded<T, S>> {
-  try {
-    const { snapshot: valid, ...history } = await loadFrom<T>(
-      client,
-      stream,
-      key,
-      1,
-      snapshot || { version: 0, state: null },
-      dedupId,
-    )
-    return valid && snapshot ? { ...history, snapshot } : history
-  } catch (error) {
-    if (!(error instanceof LeatError && error.code === 'unknown_field')) {
-      throw error
-    }
-    return snapshot ? loadFromOlderBroker(client, stream, key, snapshot) : loadFrom(client, stream, key, 1)
-  }
+  const start = snapshot || { version: 0, state: null }
+  const { snapshot: valid, ...history } = await loadFrom<T>(client, stream, key, 1, start, dedupId)
+  return valid && snapshot ? { ...history, snapshot } : history
 }
 
 /** @internal Joins the pages of a key from a version on, or those after a snapshot. It stops at a page that reports the append with dedupId. */
@@ -114,50 +101,15 @@ export async function loadFrom<T, S = unknown>(
     }
     history.version = page.version
     history.messages.push(...page.messages.map((wire) => received<T, Schemas['StreamMessage']>(wire, client.options.bigints)))
-    const gaps = page.gaps ?? (snapshot ? [] : inferGaps(page, Math.max(from, 1)))
-    if (gaps.length > 0) {
-      history.gaps = (history.gaps ?? []).concat(gaps)
+    if (page.gaps?.length) {
+      history.gaps = (history.gaps ?? []).concat(page.gaps)
     }
     if (page.next === undefined) {
+      if (!snapshot && !history.gaps && history.messages.length <= history.version - Math.max(version, 1)) {
+        throw tooOld() // it reports no gaps, so the history would pass for complete
+      }
       return page.beforeGap ? { ...history, beforeGap: true } : history
     }
     from = page.next
   }
-}
-
-/** Finds the gaps in a page of a broker that is too old to report them. */
-function inferGaps(page: Schemas['KeyPage'], from: number): Gap[] {
-  const gaps: Gap[] = []
-  const upTo = (next: number, cause: Gap['cause']) => {
-    if (next > from) {
-      gaps.push({ from, to: next - 1, cause })
-      from = next
-    }
-  }
-  upTo(page.first, 'retention')
-  for (const { version = 0 } of page.messages) {
-    upTo(version, 'erasure')
-    from = version + 1
-  }
-  if (page.next === undefined) {
-    upTo(page.version + 1, 'erasure')
-  }
-  return gaps
-}
-
-/** Judges a snapshot by the gaps after it, for a broker that does not validate snapshots. */
-async function loadFromOlderBroker<T, S>(
-  client: Sender,
-  stream: string,
-  key: string,
-  snapshot: Snapshot<S>,
-): Promise<HistoryAfter<T, S>> {
-  const last = snapshot.version
-  // Include the snapshot's own version, to detect whether a restore has undone it.
-  const { gaps: all = [], messages, ...history } = await loadFrom<T>(client, stream, key, last)
-  if (history.version < last || all.some(({ cause }) => cause !== 'retention')) {
-    return loadFrom(client, stream, key, 1)
-  }
-  const gaps = all.filter(({ to }) => to > last).map((gap) => ({ ...gap, from: Math.max(gap.from, last + 1) }))
-  return { ...history, messages: messages.filter((m) => m.version !== last), snapshot, ...(gaps.length > 0 && { gaps }) }
 }

@@ -60,7 +60,6 @@ export class FailurePolicy<T> {
   }
 
   private async handle(batch: StreamMessage<T>[], gate: Gate): Promise<void> {
-    this.revoked.delete(tenure({})) // older brokers do not identify assignments, so treat each batch as a new one
     const messages = batch.filter((message) => !this.revoked.has(tenure(message)))
     try {
       if (messages.length > 1) {

@@ -269,10 +269,7 @@ export class Projection<T> {
     for (let locked: number[] = []; ; ) {
       const { rows, warning, mismatch, discard, lock } = await this.persist(locked, async (tx) => {
         const held = await this.offsets.lock(tx.sql, locked)
-        const log = firsts.size > 0 ? [...firsts.values()][0]?.log : await this.logOfBroker()
-        if (log) {
-          await this.offsets.bind(tx.sql, log)
-        }
+        await this.offsets.bind(tx.sql, [...firsts.values()][0]?.log ?? (await this.logOfBroker()))
         const result = await this.ask(held, firsts)
         for (const row of result.store ?? []) {
           held.rows.set(row.partition, row)
@@ -293,15 +290,11 @@ export class Projection<T> {
     }
   }
 
-  /** Resolves to the ID of the broker's log, unless the broker is too old to have one. */
-  private async logOfBroker(): Promise<string | undefined> {
+  private async logOfBroker(): Promise<string> {
     try {
       const signal = AbortSignal.any([this.signal, AbortSignal.timeout(alignTimeout)])
       return (await this.client.call('get', '/v1/log/identity', {}, { signal })).id
     } catch (error) {
-      if (error instanceof LeatError && error.status === 404) {
-        return undefined
-      }
       throw this.signal.aborted ? interrupted : new Outage(error, 'the broker to check the stored offsets')
     }
   }
@@ -314,10 +307,8 @@ export class Projection<T> {
       const signal = AbortSignal.timeout(alignTimeout)
       return await abortable(this.client.call('post', '/v1/streams/{name}/points/{point}/align', input, { signal }), this.signal)
     } catch (error) {
-      if (error instanceof LeatError && error.status === 404) {
-        // A 404 is not fatal here: either an older broker lacks this route, or the point or stream is missing, which
-        // the subscription handles.
-        return { discard: error.code === 'point_not_found' || error.code === 'channel_not_found' }
+      if (error instanceof LeatError && ['point_not_found', 'channel_not_found'].includes(error.code)) {
+        return { discard: true } // the subscription handles a missing point or stream
       }
       throw this.signal.aborted ? interrupted : new Outage(error, 'the broker to check the stored offsets')
     }

@@ -61,11 +61,6 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
   /** Handles a connection to another log than before, in which earlier receipts mean something else. */
   protected changeLog(): void {}
 
-  /** Changes the query after a refusal, and returns whether this may help. */
-  protected adapt(_: LeatError): boolean {
-    return false
-  }
-
   /** Returns a promise if the next connection has to wait for it. */
   protected ready(): Promise<void> | undefined {
     return
@@ -91,7 +86,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
         // A hung handler may keep the error from reaching the caller.
         this.client.warn(`${this.name}: disconnected by an operator; stopping once the running handlers have returned`)
       }
-      if (!(error instanceof LeatError && (error.retryable || this.adapt(error) || this.rotated(error)))) {
+      if (!(error instanceof LeatError && (error.retryable || this.rotated(error)))) {
         this.closed.abort()
         throw error
       }
@@ -204,13 +199,12 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
       this.hear(stamped(frame, this.log, true) as Frame | ErrorFrame)
     } else if (frame.type === this.first) {
       const { log } = frame as { log?: string }
-      if (log && this.log && log !== this.log) {
+      if (this.log && log !== this.log) {
         this.changeLog()
       }
       this.log = log
       this.established = this.reauthenticate = true
       this.send = (report) => socket.send(JSON.stringify(report))
-      this.client.recordsCauses = 'causes' in frame && frame.causes === true
       this.begin(frame as First)
       this.tell()
     }

@@ -15,8 +15,7 @@ const advice =
 export interface Loan {
   url: string
   databaseUrl: string
-  /** Absent if the sandbox is older than 1.6.0. */
-  applicationUrlFile?: string
+  applicationUrlFile: string
   controlUrl: string
   /** Deletes the broker. */
   end(): void

@@ -88,11 +88,9 @@ type Frame = Schemas['MessagesFrame'] | Schemas['HeartbeatFrame'] | Schemas['Com
 class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private items: Item<T>[] = []
   private running: Item<T>[] = []
-  /** Whether the broker waits for a handover of each lost lease. leaving has these leases. */
-  private handover: boolean
+  /** The lost leases whose handovers the broker waits for. */
   private leaving: string[] = []
-  /** Undefined for a broker that does not know it. */
-  private windowBytes?: number
+  private readonly windowBytes: number
   /** Whether bytes have filled the window of this connection, so that acks cannot wait for a number of messages. */
   private windowFull = false
   private wake = () => {}
@@ -139,7 +137,6 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   ) {
     super(client, '/v1/streams/{name}/subscribe', stream, 'subscribed')
     this.member = options.member
-    this.handover = Boolean(options.point)
     this.windowBytes = options.windowBytes ?? defaultWindowBytes
     atLeastOne('windowBytes', this.windowBytes)
   }
@@ -237,7 +234,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     // lets the broker detect messages lost in a database restore.
     const place = this.epoch ? { epoch: this.epoch, from: this.received, reader: this.reader, log: this.log } : { epoch, from }
     const { member, windowBytes } = this
-    return { point, key, partitions, member, window, windowBytes, handover: this.handover || undefined, ...place }
+    return { point, key, partitions, member, window, windowBytes, handover: point ? true : undefined, ...place }
   }
 
   /** Without a point, a new connection continues after the buffer, so each one would add a window to it. */
@@ -285,7 +282,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     if (!this.leases) {
       this.told.set('', next)
     }
-    this.auto = frame.autoCommit && this.commits && !this.left ? new Map(this.told) : undefined
+    this.auto = this.commits && !this.left ? new Map(this.told) : undefined
     if (this.auto) {
       this.write({ type: 'autoCommit' })
     }
@@ -318,16 +315,6 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       this.client.warn(`${this.name}: waiting, because the point ${this.options.point} is paused: ${reason}`)
     }
     this.paused = reason
-  }
-
-  /** Leaves out the parameters that brokers of earlier releases do not know, the newest first. */
-  protected override adapt({ code }: LeatError): boolean {
-    if (code !== 'unknown_field' || !(this.windowBytes || this.handover)) {
-      return false
-    }
-    this.handover &&= this.windowBytes !== undefined
-    this.windowBytes = undefined
-    return true
   }
 
   protected override lose(error: LeatError): void {
@@ -401,7 +388,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     const isIn = (item: Item<T>, lost: string) =>
       (item.message?.generation ?? 0) < this.splitAt || partition(item.lease) === partition(lost)
     const lease = this.leaving.find((lost) => !this.running.some((item) => isIn(item, lost)))
-    if (lease === undefined || !this.handover) {
+    if (lease === undefined) {
       return
     }
     const next = this.done.get(lease)

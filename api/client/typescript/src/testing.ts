@@ -59,9 +59,6 @@ export class TestBroker {
    * that form.
    */
   get applicationUrl(): string {
-    if (!this.loan.applicationUrlFile) {
-      throw new Error('applicationUrl needs a leat sandbox of version 1.6.0 or later.')
-    }
     return readFileSync(this.loan.applicationUrlFile, 'utf8').trim()
   }
 

@@ -48,12 +48,6 @@ export class Transport {
   /** @internal */
   readonly options: ClientOptions
 
-  /** @internal What the broker said at the last connection of a consumer or subscription. */
-  recordsCauses = false
-
-  /** @internal Until this time, update sends no basis, because the broker is older than 1.6.0. */
-  noBasisUntil = 0
-
   /** @param url such as http://127.0.0.1:8080 */
   constructor(url: string, options: ClientOptions = {}) {
     this.options = options

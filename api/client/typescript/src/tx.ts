@@ -9,7 +9,7 @@ import { encode, toBase64 } from './payload.js'
 import { expectName } from './transaction.js'
 
 // The id comes as text, because the application may have changed how the driver parses a bigint. leat.publish takes the client's
-// name from a setting, which older brokers ignore.
+// name from a setting.
 const statement = `select leat.publish($1::text, decode($2::text, 'base64'), $3::text, $4::text::jsonb, $5::text, $6::smallint,
   coalesce($7::timestamptz, clock_timestamp() + $8::interval),
   coalesce($9::timestamptz, clock_timestamp() + nullif($10::interval, '0')),

@@ -284,9 +284,6 @@ export class EventStore extends Transport {
         })
       }
       const stored = await this.sendAppend(stream, body, dedupId, true, limit).catch((error) => {
-        if (error instanceof LeatError && error.code === 'unknown_field' && expectedBasis) {
-          this.noBasisUntil = performance.now() + 60_000 // only for a minute, since the broker may be upgraded
-        }
         // Without a dedupId, a retry could apply the update twice.
         throw error instanceof LeatError && error.uncertain && !dedupId ? Object.assign(error, { retryable: false }) : error
       })
@@ -295,7 +292,7 @@ export class EventStore extends Transport {
     }
     const decideAndAppend = async () => {
       const entity = caching?.take()
-      if (caching && entity && this.noBasisUntil <= performance.now()) {
+      if (caching && entity) {
         const decideOnCached = () =>
           caching.decide(entity.history, decoded, (history) => decide(caching.resume({ ...entity, history })))
         const stored = await tryRemembered(entity.history, decideOnCached, append)
@@ -340,12 +337,7 @@ export class EventStore extends Transport {
         return []
       }
       try {
-        // An older broker checks only the version.
-        return await append(version, this.noBasisUntil <= performance.now() ? basis : undefined, payloads).catch((error) =>
-          error instanceof LeatError && error.code === 'unknown_field'
-            ? append(version, undefined, payloads)
-            : Promise.reject(error),
-        )
+        return await append(version, basis, payloads)
       } catch (error) {
         if (error instanceof LeatError && error.code === 'dedup_conflict' && dedupId) {
           conflict = error // a concurrent call may have stored this command, so look it up once more
@@ -416,14 +408,7 @@ export class EventStore extends Transport {
     signal?: AbortSignal,
   ): Promise<Schemas['PointOutcome']> {
     const reportId = 1 + Math.floor(Math.random() * 2 ** 31)
-    try {
-      return await retryUntilKnown(() => this.sendFailure(stream, point, message, { reason, reportId }, signal), [], signal)
-    } catch (error) {
-      if (error instanceof LeatError && error.code === 'unknown_field') {
-        return this.sendFailure(stream, point, message, { reason }, signal) // no retries: an older broker would count each as a failure
-      }
-      throw error
-    }
+    return retryUntilKnown(() => this.sendFailure(stream, point, message, { reason, reportId }, signal), [], signal)
   }
 
   /** @internal */
@@ -431,7 +416,7 @@ export class EventStore extends Transport {
     stream: string,
     point: string,
     message: Parameters<EventStore['reportFailure']>[2],
-    report: { reason: string; reportId?: number },
+    report: { reason: string; reportId: number },
     signal?: AbortSignal,
   ): Promise<Schemas['PointOutcome']> {
     const { offset, epoch, lease, generation, reader, log } = message
@@ -506,7 +491,7 @@ async function tryRemembered(history: History<unknown>, decide: () => Promise<un
   try {
     return payloads?.length > 0 ? await append(history.version, history.basis, payloads) : []
   } catch (error) {
-    const outdated = error instanceof LeatError && ['version_conflict', 'dedup_conflict', 'unknown_field'].includes(error.code)
+    const outdated = error instanceof LeatError && ['version_conflict', 'dedup_conflict'].includes(error.code)
     if (outdated || error instanceof PayloadError || error instanceof Nack) {
       return []
     }

@@ -117,22 +117,15 @@ test('a history is before a gap until the next append', async (t) => {
   await leat.append(name, 'ann', [100], { expectedVersion: 0 })
 
   const send = fetch
-  let older = false
   t.mock.method(globalThis, 'fetch', async (url: string, init: RequestInit) => {
     if (!url.includes(`/streams/${name}/keys/`)) {
       return send(url, init)
     }
-    if (older && url.includes('snapshot=')) {
-      const problem = { status: 400, title: 'Bad Request', code: 'unknown_field', detail: 'snapshot' }
-      return Response.json(problem, { status: 400, headers: { 'Content-Type': 'application/problem+json' } })
-    }
     const page = Object(await (await send(url, init)).json())
     return Response.json(page.version === 1 ? { ...page, beforeGap: true } : page)
   })
-  for (older of [true, false]) {
-    assert.equal((await leat.load(name, 'ann')).beforeGap, true)
-    assert.equal((await leat.load(name, 'ann', { snapshot: { version: 1, state: 100 } })).beforeGap, true)
-  }
+  assert.equal((await leat.load(name, 'ann')).beforeGap, true)
+  assert.equal((await leat.load(name, 'ann', { snapshot: { version: 1, state: 100 } })).beforeGap, true)
 
   const cache = new EntityCache<number, number>({
     snapshots: { stream: `${name}.snapshots`, initial: 0, fold: (total, { payload }) => total + payload },
