@@ -53,6 +53,7 @@ func TestNackWaitsForAcksOfItsKey(t *testing.T) {
 	}
 	k.unsentSettlements = []settlement{{held: of("a")}, {held: of("b"), nack: &api.NackFrame{}}, {held: of("a"), nack: &api.NackFrame{}}}
 	w := newSettlementWriter(k, nil, 0, time.Hour)
+	require.IsType(t, api.FlowFrame{}, w.nextFrame())
 	require.IsType(t, api.SettleFrame{}, w.nextFrame())
 	require.IsType(t, api.NackFrame{}, w.nextFrame())
 	require.Nil(t, w.nextFrame())
