@@ -157,7 +157,6 @@ select a.n::integer,
        coalesce(p.generation, 0),
        coalesce(p.paused, ''),
        coalesce(p.key_pattern, ''),
-       coalesce(leat_core.is_group(p), false),
        coalesce(o.partition, 0),
        coalesce(o.next_offset, 0),
        coalesce(o.lease, 0),
@@ -179,7 +178,6 @@ type cursorState struct {
 	Generation eventstore.Position // the point's generation; 0 if the point does not exist
 	Paused     string              // why the point is paused
 	Pattern    string              // the key pattern of its readers
-	Grouped    bool                // its readers form a group
 	Partition  int
 	Next       eventstore.Offset
 	Lease      eventstore.Position
