@@ -24,7 +24,6 @@ type Config struct {
 	PushConsumers  bool          // consume by WebSocket
 	PayloadOnly    bool          // messages have only a payload
 	Subscribers    int           // number of stream subscribers
-	QueueMode      string        // of a queue; "" is standard
 	KeyCount       int           // number of routing keys, used round-robin; 0 is none
 	Prefetch       int           // prefetch limit of a push consumer; 0 derives it from batch
 	CommitToPoints bool          // each subscriber commits to a replication point

@@ -97,7 +97,7 @@ func (l *Run) Measure(ctx context.Context) (err error) {
 			err = errors.Join(err, fmt.Errorf("delete channel %s: %w", l.Channel, deleted))
 		}
 	}()
-	if _, err := l.Broker.DeclareChannel(ctx, l.Channel, api.ChannelSpec{Kind: kind, Mode: l.QueueMode}); err != nil {
+	if _, err := l.Broker.DeclareChannel(ctx, l.Channel, api.ChannelSpec{Kind: kind}); err != nil {
 		return err
 	}
 	if l.Subcommand == Consume {

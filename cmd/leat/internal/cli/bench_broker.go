@@ -23,7 +23,7 @@ func (c *cli) brokerToBench(cmd *cobra.Command) (started bool, stop func() error
 	}
 	fmt.Fprintf(cmd.ErrOrStderr(), "leat: no broker responds at %s; starting one for this measurement\n", c.url)
 	defer showSpinner("start")()
-	stop, err = c.startBroker(cmd.Context(), "")
+	stop, err = c.startBroker(cmd.Context())
 	return true, stop, err
 }
 
@@ -39,12 +39,12 @@ func (c *cli) awaitLive(ctx context.Context) error {
 
 // startBroker runs a broker in this process, with a private PostgreSQL in a temporary
 // folder. stop ends the broker and removes the folder.
-func (c *cli) startBroker(ctx context.Context, tempDir string) (stop func() error, err error) {
+func (c *cli) startBroker(ctx context.Context) (stop func() error, err error) {
 	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, fmt.Errorf("listen: %w", err)
 	}
-	dir, err := os.MkdirTemp(tempDir, "leat-bench-")
+	dir, err := os.MkdirTemp("", "leat-bench-")
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("make data folder: %w", err), listener.Close())
 	}

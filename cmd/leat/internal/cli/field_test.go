@@ -11,7 +11,7 @@ import (
 
 // runnable returns the commands that do more than list their subcommands.
 func runnable(cmd *cobra.Command) (all []*cobra.Command) {
-	if cmd.Runnable() && !cmd.HasSubCommands() || cmd.Name() == "log" || cmd.Name() == "bench" {
+	if cmd.Runnable() && !cmd.HasSubCommands() || cmd.Name() == "log" {
 		all = append(all, cmd)
 	}
 	for _, below := range cmd.Commands() {

@@ -48,8 +48,8 @@ func TestCompletion(t *testing.T) {
 	}
 	require.Contains(t, completions(t, "log --kind"), "\nmessage.acked\n")
 	require.Contains(t, completions(t, "trace 1 --scope"), "\nancestors\n")
-	require.Contains(t, completions(t, "dlq list q --reason"), "retries_exhausted\n")
-	require.Contains(t, completions(t, "dlq return q --reason"), "retries_exhausted\n")
+	require.Contains(t, completions(t, "dead-letters list q --reason"), "retries_exhausted\n")
+	require.Contains(t, completions(t, "dead-letters return q --reason"), "retries_exhausted\n")
 	require.Contains(t, completions(t, "poll q --field"), "\nreceipt\n")
 }
 

@@ -103,7 +103,7 @@ var resultTypesByCommand = func() map[string][]resultType {
 	add(objectResult[api.RebuildResult](), "rebuild")
 	add(listResult[api.ProjectionList]("projections"), "projection list")
 	add(objectResult[api.ProjectionResult](), "projection stop", "projection start", "projection rebuild", "projection retry", "projection skip")
-	add(objectResult[benchReport](), "bench", "bench publish", "bench consume", "bench both", "bench latency", "bench stream")
+	add(objectResult[benchReport](), "bench publish", "bench consume", "bench both", "bench latency", "bench stream")
 
 	add(listResult[api.Log]("partitions"), "log partitions")
 	add(objectResult[api.LogIdentity](), "log name")

@@ -86,10 +86,15 @@ func rootCommand(c *cli) *cobra.Command {
 	}
 	c.addFlags(cmd)
 	addCommands(c, cmd)
-	addDeprecatedAliases(c, cmd)
 	c.installUsageChecks(cmd)
 	cmd.AddCommand(&cobra.Command{Use: "exit-codes", Short: "What each exit code means, for scripts", Long: exitCodesHelp}) // a help topic
 	return cmd
+}
+
+// canonicalCommandPath returns a command's path without "leat", such as "channel show".
+func canonicalCommandPath(cmd *cobra.Command) string {
+	_, path, _ := strings.Cut(cmd.CommandPath(), " ")
+	return path
 }
 
 // addCommands adds all commands, in the groups of leat --help.

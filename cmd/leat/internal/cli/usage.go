@@ -78,7 +78,7 @@ var commandSynonyms = map[string]string{
 	"publish": "send pub produce enqueue", "poll": "get receive", "tail": "subscribe sub follow", "link": "bind binding bindings",
 	"context": "login", "serve": "start run server", "declare": "create add new", "create": "declare add new", "save": "add create set",
 	"delete": "remove rm drop", "list": "ls", "show": "info describe", "alter": "update edit set", "use": "select switch",
-	"log": "audit", "trace": "audit",
+	"log": "audit", "trace": "audit", "dead-letters": "dlq",
 }
 
 // flagSynonyms maps commonly guessed flag names to the real flags, for suggestions.
@@ -134,7 +134,7 @@ func rejectUnknownSubcommand(cmd *cobra.Command, args []string) error {
 	text := fmt.Sprintf("unknown command %q for %q", args[0], cmd.CommandPath())
 	var near []string
 	for _, below := range cmd.Commands() {
-		if below.IsAvailableCommand() && slices.Contains(strings.Fields(commandSynonyms[below.Name()]), args[0]) {
+		if slices.Contains(strings.Fields(commandSynonyms[below.Name()]), args[0]) {
 			near = append(near, below.Name())
 		}
 	}

@@ -102,7 +102,7 @@ func commandRows(*testing.T) string {
 	var rows [][]string
 	var add func(cmd *cobra.Command)
 	add = func(cmd *cobra.Command) {
-		if cmd.Hidden || cmd.IsAdditionalHelpTopicCommand() {
+		if cmd.IsAdditionalHelpTopicCommand() {
 			return
 		}
 		for _, below := range cmd.Commands() {
