@@ -22,7 +22,6 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
-	"leat/eventstore/erasure"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/projections/async"
@@ -284,9 +283,9 @@ func (d dying) Note(ctx context.Context, r eventstore.ArchivedRange) error {
 	return d.logSource.Note(ctx, r)
 }
 
-func (d dying) Erase(ctx context.Context, actor, reason string, ids []eventstore.MessageID, keys []erasure.Key) error {
+func (d dying) Erase(ctx context.Context, actor, reason string, ids []eventstore.MessageID) error {
 	defer d.step()
-	return d.logSource.Erase(ctx, actor, reason, ids, keys)
+	return d.logSource.Erase(ctx, actor, reason, ids)
 }
 
 func (m *archiveModel) kill() {

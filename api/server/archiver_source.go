@@ -110,8 +110,7 @@ func (s logSource) Published(ctx context.Context, positions []eventstore.Positio
 }
 
 func (s logSource) Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error) {
-	spans, err := s.store.Transactions(ctx, from, to)
-	return append([][2]eventstore.Position{}, spans...), err // never nil, which would mean that transaction boundaries are unknown
+	return s.store.Transactions(ctx, from, to)
 }
 
 func (s logSource) Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error) {
@@ -123,8 +122,7 @@ func (s logSource) Note(ctx context.Context, r eventstore.ArchivedRange) error {
 	return err
 }
 
-// Erase gets no keys, because EraseResidues has erased them.
-func (s logSource) Erase(ctx context.Context, actor, reason string, ids []eventstore.MessageID, _ []erasure.Key) error {
+func (s logSource) Erase(ctx context.Context, actor, reason string, ids []eventstore.MessageID) error {
 	for some := range slices.Chunk(ids, commands.MaxMessageIDs) {
 		if _, err := s.commands.Erase(ctx, commands.EraseRequest{IDs: some, Actor: actor, Reason: reason, LogOnly: true}); err != nil {
 			return err

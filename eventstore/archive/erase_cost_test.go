@@ -112,11 +112,13 @@ func (l *lateLog) Events(_ context.Context, kind eventstore.Kind, from eventstor
 	}
 }
 
-func (l *lateLog) Erase(ctx context.Context, _, _ string, ids []eventstore.MessageID, _ []erasure.Key) error {
+func (l *lateLog) Erase(ctx context.Context, _, _ string, ids []eventstore.MessageID) error {
 	end, err := l.Seal(ctx)
 	l.erasures = append(l.erasures, wire.Event{Position: end + 1, At: time.UnixMicro(1_800_000_000_000_000).UTC(), Kind: "message.erased", Messages: ids})
 	return err
 }
+
+func (*lateLog) EraseResidues(context.Context, string, string, []erasure.Residue) error { return nil }
 
 // lateArchive creates a lateLog and archives it. It returns the log, the archive's directory and the archive's size in
 // bytes.

@@ -21,7 +21,7 @@ import (
 
 // Database tells a database apart from its restored dumps and branches, which have the same log.
 type Database struct {
-	ID          string              // "" if the broker is too old to tell
+	ID          string
 	Forked      eventstore.Position // for a copy that has not taken over, the position at which it began; otherwise 0
 	TakenOverAt time.Time           // zero if no operator has declared that it replaces its original
 	Now         time.Time           // by the database's clock
@@ -66,9 +66,7 @@ func (g *ownerGuard) checkOwnership(ctx context.Context, dir storage.Store, m *l
 	switch db := g.identity; {
 	case db == nil && !g.allowClosed:
 		return next, nil
-	case db == nil, db.ID != "" && db.ID == next.Database && !g.forceTakeover && !db.TakenOverAt.After(next.Since):
-	case g.forceTakeover && db.ID == "":
-		return next, errors.New("the broker is too old to own an archive: upgrade it")
+	case db == nil, db.ID == next.Database && !g.forceTakeover && !db.TakenOverAt.After(next.Since):
 	case g.forceTakeover, db.TakenOverAt.After(next.Since):
 		next = layout.Owner{Database: db.ID, Since: db.Now.UTC(), TakenAt: m.Last()}
 	case len(m.Files) == 0, next.Database == "" && m.Last() >= db.Forked:
@@ -78,13 +76,10 @@ func (g *ownerGuard) checkOwnership(ctx context.Context, dir storage.Store, m *l
 	default:
 		return next, foreignArchiveError(dir, "it is the archive of another log, or of another copy of this log", "take it over with leat archive --takeover --to "+dir.String())
 	}
-	if next.Database == "" {
-		next = layout.Owner{}
-	}
-	return next, g.checkLogCoversArchive(ctx, dir, m, g.identity == nil || g.identity.ID == "" || next.TakenAt == m.Last())
+	return next, g.checkLogCoversArchive(ctx, dir, m, g.identity == nil || next.TakenAt == m.Last())
 }
 
-// claimOwnership is admit for the holder of the archive's lock. It records a new owner in the manifest.
+// claimOwnership is checkOwnership for the holder of the archive's lock. It records a new owner in the manifest.
 func (g *ownerGuard) claimOwnership(ctx context.Context, dir storage.Store, m *layout.Manifest) error {
 	next, err := g.checkOwnership(ctx, dir, m)
 	if err != nil || next == m.Owner {

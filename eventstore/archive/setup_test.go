@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"encoding/json"
 	"fmt"
 	"io"
 	"iter"
@@ -42,6 +43,10 @@ func (l log) Events(context.Context, eventstore.Kind, eventstore.Position) iter.
 }
 
 func (l log) Transactions(_ context.Context, _, _ eventstore.Position) ([][2]eventstore.Position, error) {
+	return nil, nil
+}
+
+func (l log) Segments(_ context.Context, _, _ eventstore.Position) ([]json.RawMessage, error) {
 	return nil, nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"crypto/sha256"
+	"encoding/json"
 	"fmt"
 	"io"
 	"iter"
@@ -90,6 +91,10 @@ func (l shopLog) Seal(context.Context) (eventstore.Position, error)  { return l.
 func (shopLog) Note(context.Context, eventstore.ArchivedRange) error { return nil }
 
 func (shopLog) Transactions(context.Context, eventstore.Position, eventstore.Position) ([][2]eventstore.Position, error) {
+	return nil, nil
+}
+
+func (shopLog) Segments(_ context.Context, _, _ eventstore.Position) ([]json.RawMessage, error) {
 	return nil, nil
 }
 

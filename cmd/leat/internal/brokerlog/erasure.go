@@ -67,10 +67,7 @@ func (a *Erasure) Close() { a.eraser.Close() }
 func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api.Erasure, err error) {
 	values := erasure.Selection{RoutingKey: request.RoutingKey, Headers: erasure.ParseHeaders(request.Headers)}
 	reason := values.Conceal(request.Reason)
-	result, err = a.eraseInLog(ctx, request, reason, maxMessagesPerRequest)
-	if hasCode(err, eventstore.UnknownField) { // an older broker rejects the request's newer fields
-		result, err = a.eraseInLog(ctx, request, reason, 0)
-	}
+	result, err = a.eraseInLog(ctx, request, reason)
 	if request.DryRun && a.brokerArchive != nil { // drop the broker's warning that archived messages are not counted: here they are
 		result.Remains = nil
 	}
@@ -104,8 +101,8 @@ func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api
 }
 
 // eraseInLog erases from the log, or in a dry run counts, the messages that the request selects and those found when
-// planning the archive's erasure. The room argument limits how many of the latter are sent in the request itself.
-func (a *Erasure) eraseInLog(ctx context.Context, request api.EraseRequest, reason string, room int) (result api.Erasure, err error) {
+// planning the archive's erasure. Those that do not fit into the request follow in further ones.
+func (a *Erasure) eraseInLog(ctx context.Context, request api.EraseRequest, reason string) (result api.Erasure, err error) {
 	var (
 		lost    int64
 		surplus []eventstore.MessageID
@@ -118,7 +115,7 @@ func (a *Erasure) eraseInLog(ctx context.Context, request api.EraseRequest, reas
 		}
 		switch {
 		case !erased && !request.DryRun:
-		case !m.Foreign && len(request.Archived) < room:
+		case !m.Foreign && len(request.Archived) < maxMessagesPerRequest:
 			request.Archived = append(request.Archived, api.ArchivedMessage{MessageID: m.MessageID, Channel: m.Channel, Effect: m.Effect})
 		default:
 			if !m.Foreign && erased {

@@ -1,4 +1,4 @@
-// Package brokerlog connects package archive to a broker of any release over HTTP. The rules are those of package archive:
+// Package brokerlog connects package archive to a broker over HTTP. The rules are those of package archive:
 // this one carries its questions and plans to the broker, within the limits of the API.
 package brokerlog
 
@@ -8,16 +8,13 @@ import (
 	"errors"
 	"io"
 	"iter"
-	"net/http"
 	"slices"
 
 	"leat/api"
 	"leat/api/client"
-	"leat/cmd/leat/internal/oldbroker"
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
-	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 )
 
@@ -27,18 +24,20 @@ type Log struct{ Broker *client.Client }
 // Database asks which copy of its log the broker serves.
 func (l Log) Database(ctx context.Context) (archive.Database, error) {
 	status, err := l.Broker.Status(ctx)
-	db := archive.Database{Now: status.Database.Now}
-	if which := status.Copy; which != nil {
-		db.ID = which.ID
-		if which.NeedsTakeover {
-			db.Forked = which.Position
-		} else if which.TakenOverAt != nil {
-			db.TakenOverAt = *which.TakenOverAt
-		}
-	} else if status.Archive != nil && status.Archive.NeedsTakeover && status.Restored != nil { // a broker of 1.4.0
-		db.Forked = status.Restored.Position
+	if err != nil {
+		return archive.Database{}, err
 	}
-	return db, err
+	which := status.Copy
+	if which == nil {
+		return archive.Database{}, errors.New("the broker's status does not identify its database")
+	}
+	db := archive.Database{ID: which.ID, Now: status.Database.Now}
+	if which.NeedsTakeover {
+		db.Forked = which.Position
+	} else if which.TakenOverAt != nil {
+		db.TakenOverAt = *which.TakenOverAt
+	}
+	return db, nil
 }
 
 // Seal implements archive.Source.
@@ -71,37 +70,27 @@ func (l Log) Verify(ctx context.Context, after eventstore.ChainPoint) (eventstor
 	return page, err
 }
 
-// Copy implements archive.Source.
+// Copy implements archive.Source. It reads across gaps of the log, because the seals show whether events were removed.
 func (l Log) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
-	filter := client.EventsFilter{From: from, To: to, Kept: kept}
-	_, err := l.Broker.CopyEvents(ctx, w, filter, client.CopyConfig{})
-	if filter.AcrossGaps = isGapError(err); filter.AcrossGaps {
-		_, err = l.Broker.CopyEvents(ctx, w, filter, client.CopyConfig{})
-	}
+	_, err := l.Broker.CopyEvents(ctx, w, client.EventsFilter{From: from, To: to, Kept: kept, AcrossGaps: true}, client.CopyConfig{})
 	return err
 }
 
 // Transactions implements archive.Source.
 func (l Log) Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error) {
 	got, err := l.Broker.LogTransactions(ctx, from, to)
-	if isOldBrokerError(err) {
-		return nil, nil
-	}
 	return got.Spans, err
 }
 
-// Segments returns the parts of the log's Merkle tree in a range, or nil if the broker has none.
+// Segments implements archive.Source.
 func (l Log) Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error) {
 	got, err := l.Broker.LogSegments(ctx, after+1, to)
-	if isOldBrokerError(err) {
-		return nil, nil
-	}
 	return got.Segments, err
 }
 
 // Events implements archive.Source.
 func (l Log) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[api.Event, error] {
-	return l.streamAcrossGaps(ctx, client.EventsFilter{From: from, Kinds: []eventstore.Kind{kind}})
+	return l.Broker.StreamEvents(ctx, client.EventsFilter{From: from, Kinds: []eventstore.Kind{kind}, AcrossGaps: true})
 }
 
 // Note implements archive.Source.
@@ -110,7 +99,7 @@ func (l Log) Note(ctx context.Context, r eventstore.ArchivedRange) error {
 	return err
 }
 
-// Receipt implements archive.ReceiptSource.
+// Receipt implements archive.ErasingLog.
 func (l Log) Receipt(ctx context.Context, r eventstore.ArchivedRange) (string, error) {
 	noted, err := l.Broker.NoteArchive(ctx, api.ArchivedRange{
 		From: r.From, To: r.To, Events: r.Events, File: r.File, SHA256: r.SHA256.String(), Digest: r.Digest.String(), Erased: r.Erased,
@@ -121,22 +110,10 @@ func (l Log) Receipt(ctx context.Context, r eventstore.ArchivedRange) (string, e
 	return noted.Receipt, err
 }
 
-// maxJSONPosition is the greatest position that JSON can hold.
-const maxJSONPosition = 1<<53 - 1
-
-// Erase asks the broker to erase the given messages and routing keys. It ignores the actor argument, because the broker
-// records the authenticated user.
-func (l Log) Erase(ctx context.Context, _, reason string, ids []eventstore.MessageID, keys []erasure.Key) error {
-	if _, err := l.eraseAll(ctx, ids, reason); err != nil {
-		return err
-	}
-	for _, k := range keys { // erase only the keys: a From beyond the log's end selects no message
-		_, err := l.Broker.Erase(ctx, api.EraseRequest{Channel: k.Channel, RoutingKey: &k.Name, From: maxJSONPosition, Reason: reason}, func(api.Erasure) {})
-		if err != nil && !hasCode(err, eventstore.ChannelNotFound) {
-			return err
-		}
-	}
-	return nil
+// Erase asks the broker to erase messages. It ignores the actor argument, because the broker records the authenticated user.
+func (l Log) Erase(ctx context.Context, _, reason string, ids []eventstore.MessageID) error {
+	_, err := l.eraseAll(ctx, ids, reason)
+	return err
 }
 
 // EraseResidues erases what archived messages have left in the log.
@@ -146,9 +123,6 @@ func (l Log) EraseResidues(ctx context.Context, _, reason string, residues []era
 		request.Residues = append(request.Residues, api.Residue(r))
 	}
 	_, err := l.Broker.Erase(ctx, request, func(api.Erasure) {})
-	if isOldBrokerError(err) {
-		return errors.ErrUnsupported
-	}
 	return err
 }
 
@@ -176,8 +150,8 @@ func (l Log) Published(ctx context.Context, positions []eventstore.Position, vis
 			end = min(end, log.Begin)
 		}
 		n, _ := slices.BinarySearch(positions, end)
-		filter := client.EventsFilter{From: positions[0], To: positions[n-1], Kept: kept, Kinds: []eventstore.Kind{eventstore.MessagePublished}}
-		for e, err := range l.streamAcrossGaps(ctx, filter) {
+		filter := client.EventsFilter{From: positions[0], To: positions[n-1], Kept: kept, Kinds: []eventstore.Kind{eventstore.MessagePublished}, AcrossGaps: true}
+		for e, err := range l.Broker.StreamEvents(ctx, filter) {
 			if err != nil {
 				return 0, err
 			}
@@ -191,31 +165,4 @@ func (l Log) Published(ctx context.Context, positions []eventstore.Position, vis
 func hasCode(err error, code eventstore.Code) bool {
 	p, ok := errors.AsType[*api.Problem](err)
 	return ok && p.Code == code
-}
-
-// isOldBrokerError reports whether the broker is too old for a request.
-func isOldBrokerError(err error) bool {
-	p, ok := errors.AsType[*api.Problem](err)
-	return ok && (p.Status == http.StatusNotFound || p.Code == eventstore.UnknownField)
-}
-
-// streamAcrossGaps yields events, also across gaps of the log.
-func (l Log) streamAcrossGaps(ctx context.Context, filter client.EventsFilter) iter.Seq2[api.Event, error] {
-	return func(yield func(api.Event, error) bool) {
-		for e, err := range l.Broker.StreamEvents(ctx, filter) {
-			if filter.AcrossGaps = isGapError(err); filter.AcrossGaps {
-				l.Broker.StreamEvents(ctx, filter)(yield)
-			}
-			if filter.AcrossGaps || !yield(e, err) {
-				return
-			}
-		}
-	}
-}
-
-// isGapError reports whether a broker has refused to read across a gap of its log. Older brokers reject acrossGaps, so it is
-// sent only then. The seals still show whether events were removed.
-func isGapError(err error) bool {
-	p, ok := errors.AsType[*api.Problem](err)
-	return ok && oldbroker.Subcode(p) == domain.SubcodeGap
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"leat/api"
-	"leat/cmd/leat/internal/oldbroker"
 	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/literal"
@@ -96,20 +95,19 @@ func (c *cli) adviceFor(cmd *cobra.Command, err error, p *api.Problem) string {
 	command := canonicalCommandPath(cmd)
 	field := ""
 	first := cmd.Flags().Arg(0)
-	subcode := oldbroker.Subcode(p)
 	if len(p.Errors) > 0 {
 		field = p.Errors[0].Field
 	}
 	switch flag := flagFor(cmd, field); {
-	case p.Code == eventstore.ChannelNotFound && subcode == domain.SubcodeWrongKind:
+	case p.Code == eventstore.ChannelNotFound && p.Subcode == domain.SubcodeWrongKind:
 		return "" // wrong kind of channel: the error's detail already says what to do
 	case p.Code == eventstore.ChannelNotFound && isArchiveRefusal(err):
 		return "leat log --archive with --kind channel.declared lists its channels"
 	case p.Code == eventstore.MessageNotFound && command == "trace" && cmd.Flags().Changed("archive"):
 		return "leat find --archive shows the ids of its messages; without --archive, the broker has the newer ones"
-	case subcode == domain.SubcodeGap && cmd.Flags().Lookup("across-gaps") != nil:
+	case p.Subcode == domain.SubcodeGap && cmd.Flags().Lookup("across-gaps") != nil:
 		return "--across-gaps reads the rest"
-	case subcode == domain.SubcodeNoConsumer:
+	case p.Subcode == domain.SubcodeNoConsumer:
 		return shellCommand("leat consumers", first) + " lists their names"
 	case p.Code == eventstore.ChannelConflict && flag != nil && strings.HasPrefix(field, "policy."):
 		return "to change it, run " + shellCommand("leat channel alter", first, flagArguments(flag)...)
@@ -119,9 +117,9 @@ func (c *cli) adviceFor(cmd *cobra.Command, err error, p *api.Problem) string {
 		return "with --ndjson, a line has the fields of a message; if each line is a payload, give --lines instead"
 	case command == "user create" && p.Code == eventstore.NoAdmin:
 		return "the first user needs --role admin, and --token or --password"
-	case (command == "pause" || command == "resume") && field == "policy.paused" && subcode == domain.SubcodeWrongKind:
+	case (command == "pause" || command == "resume") && field == "policy.paused" && p.Subcode == domain.SubcodeWrongKind:
 		return "for a stream, name one of its points too: leat " + command + " <stream> <point>"
-	case subcode == domain.SubcodeNotVersioned:
+	case p.Subcode == domain.SubcodeNotVersioned:
 		return "for a stream, run " + shellCommand("leat channel alter", first, "--versioned")
 	case p.Code == eventstore.BatchEmpty && slices.Contains(cmd.Flags().Args(), "-") && command != "transact":
 		return "stdin was empty"

@@ -25,10 +25,10 @@ func connectionFingerprint(url string, options client.Options, certificate strin
 }
 
 // causeEnvironment returns the LEAT_AUTO_CAUSE entry for the --exec command, which makes this message the cause of
-// whatever the command publishes. If that is disabled or unsupported, the value is empty, to override one inherited
+// whatever the command publishes. If that is disabled, the value is empty, to override one inherited
 // from an outer leat consume.
 func (e *consumer) causeEnvironment(d api.Delivery) string {
-	if e.noAutoCause || !e.recordsCauses.Load() {
+	if e.noAutoCause {
 		return autoCauseVariable + "="
 	}
 	return fmt.Sprintf("%s=%d@%s", autoCauseVariable, d.MessageID, e.connFingerprint)
@@ -50,7 +50,7 @@ func logOfHandledMessage(ids ...eventstore.MessageID) eventstore.LogID {
 	if id, err := eventstore.ParseMessageID(os.Getenv("LEAT_MESSAGE_ID")); err != nil || !slices.Contains(ids, id) {
 		return ""
 	}
-	log, _ := domain.ParseLogID(os.Getenv("LEAT_LOG_ID")) // an older broker has none
+	log, _ := domain.ParseLogID(os.Getenv("LEAT_LOG_ID")) // an invalid value counts as none
 	return log
 }
 
@@ -82,11 +82,6 @@ func (c *call) applyCausedByFlag(values []string) error {
 		}
 		ids = append(ids, named...)
 		log = of
-	}
-	if log != "" { // an older broker would take the causes for its own
-		if _, err := c.broker.LogIdentity(c.ctx()); err != nil {
-			return err
-		}
 	}
 	c.cmd.SetContext(client.WithCausesFrom(c.ctx(), cmp.Or(log, logOfHandledMessage(ids...)), ids...))
 	return nil

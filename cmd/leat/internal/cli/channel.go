@@ -158,7 +158,7 @@ func channelDeleteCommand(c *cli) *cobra.Command {
 		return c.show(struct{}{}, func(t *table) {
 			t.row(terminalSafe(c.args[0]) + " is deleted")
 			deletionEffectRows(t, &plan)
-			if planErr != nil { // an older broker has no plan, which must not prevent the deletion
+			if planErr != nil { // a failed plan must not prevent the deletion
 				t.row("  Any links, replication points, schedules and mirrors of it are deleted too.")
 			}
 		})

@@ -114,8 +114,6 @@ type consumer struct {
 	fifo              atomic.Bool
 	blockedByHeldKeys atomic.Bool // with --no-ack, held messages block their FIFO keys before --count is reached
 
-	recordsCauses atomic.Bool // the broker can record which message caused another
-
 	mu                          sync.Mutex
 	startedCount, finishedCount int
 	outputFailure               error // why nothing more can be printed
@@ -134,7 +132,6 @@ func consume(c *call, f consumeFlags) error {
 	f.OnConsuming = func(frame api.ConsumingFrame) {
 		n.reportConnected("at " + c.args[0])
 		e.fifo.Store(frame.Mode == "fifo")
-		e.recordsCauses.Store(frame.Causes)
 	}
 	handle := e.print
 	switch {

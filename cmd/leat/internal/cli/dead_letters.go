@@ -91,10 +91,6 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 		byDefault := !flags.Changed("by-cause") && (!c.machineReadable || len(like) > 0)
 		filter.ByCause = *byCause || byDefault
 		found, err := c.broker.DeadLetterGroups(c.ctx(), filter)
-		if byDefault && isRejectedField(err, "by") {
-			filter.ByCause = false
-			found, err = c.broker.DeadLetterGroups(c.ctx(), filter)
-		}
 		if err != nil {
 			return err
 		}

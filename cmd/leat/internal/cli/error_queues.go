@@ -24,7 +24,7 @@ func (c *call) noteErrorQueues(found []api.ErrorQueue) {
 }
 
 // fetchErrorQueuesForHint describes the error queues of the queue in the first argument, and that queue if it is one. A failed request only
-// leaves them out, as a broker before 1.14.0 does.
+// leaves them out.
 func (c *call) fetchErrorQueuesForHint() []api.ErrorQueue {
 	filter := client.DeadLetterGroupsFilter{Queue: c.args[0]}
 	filter.Limit = 1

@@ -32,7 +32,7 @@ func logNameCommand(c *cli) *cobra.Command {
 	}
 }
 
-// printLogIdentity says on stderr which log a destructive command is about to change. An older broker cannot tell.
+// printLogIdentity says on stderr which log a destructive command is about to change. A failed request only omits the line.
 func (c *call) printLogIdentity() {
 	if log, err := c.broker.LogIdentity(c.ctx()); err == nil {
 		fmt.Fprintf(c.cmd.ErrOrStderr(), "Log: %s\n", terminalSafe(log.String()))
@@ -46,7 +46,7 @@ func foreignCausesRow(t *table, id domain.MessageID, causes *domain.ForeignCause
 	}
 }
 
-// withForeignCause returns the headers of a message with a cause in another log. Every release stores that header as it is.
+// withForeignCause returns the headers of a message with a cause in another log.
 func withForeignCause(headers json.RawMessage, log domain.LogID, cause domain.MessageID) json.RawMessage {
 	members := map[string]json.RawMessage{}
 	_ = json.Unmarshal(headers, &members) // stored headers are an object, or absent

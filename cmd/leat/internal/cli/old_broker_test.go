@@ -12,6 +12,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // refusingBroker starts a fake broker and returns its URL. /v1/status returns the given version, or a forbidden error
@@ -35,7 +36,7 @@ func refusingBroker(t *testing.T, reported string, problem *api.Problem) string 
 	return server.URL
 }
 
-// The CLI says that the broker is too old when it gets the error responses of earlier releases.
+// The CLI says that the broker is too old when a broker of an earlier release does not know a route or a field.
 func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 	t.Parallel()
 	unknown := func(field, detail string) *api.Problem {
@@ -44,31 +45,18 @@ func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 		return p
 	}
 	noRoute := api.NewProblem(eventstore.NotFound, "There is nothing at /v1/queues/q/consumers/disconnect. GET /openapi.json lists all addresses.")
+	noRoute.Subcode = domain.SubcodeNoRoute
 	noQuery := unknown("scope", "is not a query parameter here; it takes none")
-	invalid := func(field, detail string) *api.Problem {
-		p := unknown(field, detail)
-		p.Code = eventstore.InvalidField
-		return p
-	}
-	noScope := invalid("scope", "must be all, ancestors or descendants")
-	noKind := invalid("kind", "must be one of channel, config, link")
-	const old, noField = "a1b2c3d4e5f6", "is not a field here; the fields are a, b"
+	noQuery.Subcode = domain.SubcodeNoRoute
+	const old, noField = "1.14.0", "is not a field here; the fields are a, b"
 	for _, c := range []struct {
 		args, reported string
 		problem        *api.Problem
 		code           int
 		want           string
 	}{
-		{"trace 1 --flow", old, noQuery, exitFailed, `^leat: the broker is too old for leat trace --flow: it runs a1b2c3d4e5f6, .*\n  upgrade`},
-		{"trace 1 --flow --scope direct --proof", "1.3.0", noScope, exitFailed, `^leat: the broker is too old for --scope direct: it runs 1.3.0`},
-		{"trace 1 --flow --scope up", "1.3.0", noScope, exitFailed, `^leat: invalid_field`},
-		{"user list --as-of 7", old, unknown("asOf", "is not a query parameter here; it takes none"), exitFailed, `too old for leat user list --as-of:`},
-		{"relay declare r --table t --to q --from acked", "1.7.0", invalid("from", "must be earliest or latest"), exitFailed, `too old for --from acked:`},
-		{"config history --kind user,token", "1.7.0", noKind, exitFailed, `too old for --kind user,token:`},
-		{"config history --kind point", "1.7.0", noKind, exitFailed, `too old for --kind point:`},
-		{"config history --kind usr", "1.7.0", noKind, exitFailed, `^leat: invalid_field`},
-		{"config history --kind usr,token", "1.8.0", noKind, exitFailed, `^leat: invalid_field`},
-		{"stats --step 24h --since 2026-01-01", "1.7.0", invalid("from", "must be at most 31 days before to"), exitFailed, `too old for statistics of more than 31 days:`},
+		{"trace 1 --flow", old, noQuery, exitFailed, `^leat: the broker is too old for leat trace --flow: it runs 1.14.0, .*\n  upgrade`},
+		{"user list --as-of 7", old, unknown("asOf", noField), exitFailed, `too old for --as-of:`},
 		{"disconnect q bob", old, noRoute, exitFailed, `too old for leat disconnect:`},
 		{"disconnect q bob", "", noRoute, exitFailed, `too old for leat disconnect: this program is`},
 		{"publish q 1 --key a --caused-by 1", old, unknown("causedBy", noField), exitFailed, `too old for --caused-by:`},
@@ -85,11 +73,12 @@ func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 }
 
 // An empty name, usually from an unset shell variable, is reported as an empty argument and not as a broker that is too
-// old. The exit code stays 4, as in release 1.2.0.
+// old.
 func TestAnEmptyNameIsNotBlamedOnTheBroker(t *testing.T) {
 	t.Parallel()
 	noRoute := api.NewProblem(eventstore.NotFound, "There is nothing at /v1/channels/. Use /v1/channels.")
-	for _, reported := range []string{"", "dev", version} {
+	noRoute.Subcode = domain.SubcodeNoRoute
+	for _, reported := range []string{"", "1.14.0", version} {
 		got := command(t.Context(), "", "channel", "show", "", "--url", refusingBroker(t, reported, noRoute))
 		require.Equal(t, exitNoResult, got.Code, reported)
 		require.Contains(t, got.Errs, "an argument is empty", reported)
@@ -99,7 +88,7 @@ func TestAnEmptyNameIsNotBlamedOnTheBroker(t *testing.T) {
 
 func TestVersionsCompareByNumber(t *testing.T) {
 	t.Parallel()
-	for theirs, older := range map[string]bool{"1.2.0": true, "1.9.0": true, "a1b2c3d4": true, "1.10.0": false, "1.10.1": false} {
-		require.Equal(t, older, isOlderVersion(theirs, "1.10.0"), theirs)
+	for theirs, older := range map[string]bool{"1.14.0": true, "1.99.0": true, "1.100.0": false, "1.100.1": false} {
+		require.Equal(t, older, isOlderVersion(theirs, "1.100.0"), theirs)
 	}
 }

@@ -18,7 +18,6 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/cmd/leat/internal/oldbroker"
 	"leat/eventstore"
 	"leat/eventstore/literal"
 	"leat/eventstore/wire"
@@ -223,8 +222,6 @@ func (b lineBatch) applyLocalDiagnosis(item *api.ProblemItem, index int) {
 		item.Field = ""
 		item.Code = eventstore.InvalidRequest
 		item.Detail = b.errorByIndex[index]
-	} else if item != nil {
-		item.Detail = oldbroker.WithoutParserMessage(item.Detail)
 	}
 }
 

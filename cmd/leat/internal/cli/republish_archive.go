@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -34,7 +33,6 @@ type archivedRepublish struct {
 	result        api.Republish
 	target        api.Channel
 	logComparison archive.Comparison
-	recordsCause  bool             // each new message records the archived original as its cause
 	foreignLogID  eventstore.LogID // the log of the archive, if that is known and is not the broker's
 	addProgress   func(int)
 
@@ -95,11 +93,6 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 			return err
 		}
 	}
-	session, err := c.broker.Session(c.ctx())
-	if err != nil {
-		return err
-	}
-	r.recordsCause = r.logComparison.Same && slices.Contains(session.Features, api.FeatureCauses)
 	r.result = api.Republish{Source: request.Source, Target: request.Target, Rate: request.Rate, StartedAt: time.Now().UTC()}
 	probe, _ := archive.SkipDamaged(c.ctx()) // damage matters only in the files that have the messages
 	if err := reader.Read(probe, func(s *archive.Snapshot) error { return r.findGonePeriod(s, &filter) }); err != nil {
@@ -236,7 +229,7 @@ func (r *archivedRepublish) add(m *queries.PastMessage) error {
 			message.Priority = min(m.Priority, max(r.target.Policy.MaxPriority, 9))
 		}
 	}
-	if r.recordsCause {
+	if r.logComparison.Same {
 		message.CausedBy = []eventstore.MessageID{m.ID}
 	} else if r.foreignLogID != "" {
 		message.Headers = withForeignCause(m.Headers, r.foreignLogID, m.ID)

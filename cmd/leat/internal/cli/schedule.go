@@ -83,9 +83,6 @@ func scheduleListCommand(c *cli) *cobra.Command {
 		Short: "List schedules, with their last run, its outcome and their next run",
 		RunE: c.withBroker(func(c *call) error {
 			schedules, err := c.broker.SchedulesWithLastRun(c.ctx())
-			if isRejectedField(err, "lastRun") {
-				schedules, err = c.broker.Schedules(c.ctx())
-			}
 			if err != nil {
 				return err
 			}

@@ -112,8 +112,7 @@ func logPublicKeyCommand(c *cli) *cobra.Command {
 			}
 			keys := distinctPublicKeys(&last, origin)
 			if len(keys) == 0 {
-				return &exitError{exitNoResult, "the broker has signed no checkpoint under the name of its log yet: " +
-					"run leat log seal; a broker before 1.3.0 is too old for --origin"}
+				return &exitError{exitNoResult, "the broker has signed no checkpoint under the name of its log yet: run leat log seal"}
 			}
 			return c.printPublicKeys(keys)
 		}),

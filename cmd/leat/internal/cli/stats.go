@@ -41,9 +41,8 @@ func statsCommand(c *cli) *cobra.Command {
 			t.startList("statistics", "CHANNEL", "FROM", "PUBLISHED", "COPIED", "DELIVERED", "ACKED", "FAILED", "RETRIED", "EXPIRED", "DEAD-LETTERED", "WAITING", "DEAD",
 				"FIRST DELIVERY P50", "P99", "ACK P50", "P99")
 			for _, s := range list.Statistics {
-				retried := s.Retried + s.LeaseExpired
-				failed := max(s.Failed, retried) // a broker before 1.9.0 does not send Failed
-				t.row(valueOrText(s.Channel, "all"), s.From, s.Published, s.Copied, s.Delivered, s.Acked, failed, retried, s.Expired, s.DeadLettered, s.Waiting, s.Dead,
+				t.row(valueOrText(s.Channel, "all"), s.From, s.Published, s.Copied, s.Delivered, s.Acked, s.Failed, s.Retried+s.LeaseExpired,
+					s.Expired, s.DeadLettered, s.Waiting, s.Dead,
 					percentileText(s.FirstDelivery, s.FirstDelivery.P50), percentileText(s.FirstDelivery, s.FirstDelivery.P99),
 					percentileText(s.Ack, s.Ack.P50), percentileText(s.Ack, s.Ack.P99))
 			}

@@ -15,9 +15,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// Each error that the CLI tells apart has a subcode, and keeps the wording that CLIs up to 1.9.0 match. Today's CLI needs
-// only one of the two.
-func TestSubcodesAndTheirWording(t *testing.T) {
+// Each error that the CLI tells apart has a subcode, so its advice does not depend on the wording.
+func TestAdviceFollowsTheSubcode(t *testing.T) {
 	t.Parallel()
 	pool, url := dbtest.NewURL(t)
 	dbtest.Partitions(t, pool, 1024)
@@ -33,22 +32,21 @@ func TestSubcodesAndTheirWording(t *testing.T) {
 		route    string // a request that causes the error, if the command does not
 		code     eventstore.Code
 		subcode  string
-		released string // what released CLIs look for in the detail
 		printed  string
 	}{
-		{"poll s", "", eventstore.ChannelNotFound, domain.SubcodeWrongKind, `: it is a`, noAdvice},
-		{"poll x", "", eventstore.ChannelNotFound, domain.SubcodeWrongKind, `: it is a`, noAdvice},
-		{"point create q p", "", eventstore.ChannelNotFound, domain.SubcodeWrongKind, `: it is a`, noAdvice},
-		{"point create q p", "GET /v1/streams/q/messages", eventstore.ChannelNotFound, domain.SubcodeWrongKind, `: it is a`, noAdvice},
-		{"point create none p", "", eventstore.ChannelNotFound, "", ``, `see leat channel list`},
-		{"pause s", "", eventstore.InvalidField, domain.SubcodeWrongKind, `queues only`, `name one of its points too`},
-		{"publish q 1 --key a --expected-version 0", "", eventstore.InvalidField, domain.SubcodeNotVersioned, `policy versioned`, versioned},
-		{"publish s 1 --key a --expected-version 0", "", eventstore.InvalidField, domain.SubcodeNotVersioned, `policy versioned`, versioned},
-		{"key show s a", "", eventstore.InvalidField, domain.SubcodeNotVersioned, `policy versioned`, versioned},
-		{"log --from 1", "", eventstore.EventsGone, domain.SubcodeGap, `are missing from the log`, `--across-gaps reads the rest`},
-		{"disconnect q bob", "", eventstore.NotFound, domain.SubcodeNoConsumer, `^No consumer `, `leat consumers q lists their names`},
-		{"dead-letters recover q --id 1", "GET /v1/later", eventstore.NotFound, domain.SubcodeNoRoute, `^There is nothing at `, tooOld},
-		{"dead-letters recover q --id 1", "GET /v1/later?id=1", eventstore.UnknownField, domain.SubcodeNoRoute, `it takes none$`, tooOld},
+		{"poll s", "", eventstore.ChannelNotFound, domain.SubcodeWrongKind, noAdvice},
+		{"poll x", "", eventstore.ChannelNotFound, domain.SubcodeWrongKind, noAdvice},
+		{"point create q p", "", eventstore.ChannelNotFound, domain.SubcodeWrongKind, noAdvice},
+		{"point create q p", "GET /v1/streams/q/messages", eventstore.ChannelNotFound, domain.SubcodeWrongKind, noAdvice},
+		{"point create none p", "", eventstore.ChannelNotFound, "", `see leat channel list`},
+		{"pause s", "", eventstore.InvalidField, domain.SubcodeWrongKind, `name one of its points too`},
+		{"publish q 1 --key a --expected-version 0", "", eventstore.InvalidField, domain.SubcodeNotVersioned, versioned},
+		{"publish s 1 --key a --expected-version 0", "", eventstore.InvalidField, domain.SubcodeNotVersioned, versioned},
+		{"key show s a", "", eventstore.InvalidField, domain.SubcodeNotVersioned, versioned},
+		{"log --from 1", "", eventstore.EventsGone, domain.SubcodeGap, `--across-gaps reads the rest`},
+		{"disconnect q bob", "", eventstore.NotFound, domain.SubcodeNoConsumer, `leat consumers q lists their names`},
+		{"dead-letters recover q --id 1", "GET /v1/later", eventstore.NotFound, domain.SubcodeNoRoute, tooOld},
+		{"dead-letters recover q --id 1", "GET /v1/later?id=1", eventstore.UnknownField, domain.SubcodeNoRoute, tooOld},
 	} {
 		t.Run(cmp.Or(c.route, c.args), func(t *testing.T) {
 			args := strings.Fields(c.args)
@@ -61,16 +59,10 @@ func TestSubcodesAndTheirWording(t *testing.T) {
 			problem := clitest.Decode[api.Problem](t, response)
 			require.Equal(t, c.code, problem.Code, problem.Detail)
 			assert.Equal(t, c.subcode, problem.Subcode, problem.Detail)
-			assert.Regexp(t, c.released, problem.Detail)
 
-			reworded := problem
-			reworded.Detail = "No."
-			old := problem
-			old.Subcode = ""
-			for _, p := range []*api.Problem{&reworded, &old} {
-				got := command(t.Context(), "", append(args, "--url", refusingBroker(t, "a1b2c3d4", p))...)
-				assert.Regexp(t, c.printed, got.Errs)
-			}
+			problem.Detail = "No."
+			got := command(t.Context(), "", append(args, "--url", refusingBroker(t, "1.14.0", &problem))...)
+			assert.Regexp(t, c.printed, got.Errs)
 		})
 	}
 }

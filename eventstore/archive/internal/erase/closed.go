@@ -3,7 +3,6 @@ package erase
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -21,19 +20,12 @@ import (
 type ReceiptSource interface {
 	writer.Source
 	// Receipt records a rewritten archive file in the log, and returns the broker's confirmation that an erasure wrote
-	// it (see eventstore.Store.ErasureReceipt). It returns "" if the broker is too old to issue one.
+	// it (see eventstore.Store.ErasureReceipt).
 	Receipt(ctx context.Context, r eventstore.ArchivedRange) (string, error)
 }
 
+// closedArchiveSource makes a rewriter ask for a receipt for each file.
 type closedArchiveSource struct{ ReceiptSource }
-
-func (s closedArchiveSource) requireReceipt(ctx context.Context, f *layout.File) (string, error) {
-	receipt, err := s.Receipt(ctx, f.Archived())
-	if err == nil && receipt == "" {
-		err = errors.New("the broker is too old to confirm it: upgrade it")
-	}
-	return receipt, err
-}
 
 // EraseClosed erases messages in a closed archive, and has the log confirm each rewritten file with a receipt.
 func (w *Session) EraseClosed(ctx context.Context, from ReceiptSource, ids []eventstore.MessageID, r *Selection) (left Leftovers, err error) {
@@ -71,7 +63,7 @@ func signReceipts(ctx context.Context, m *layout.Manifest, from closedArchiveSou
 	lacks := func(f layout.File) bool { return f.Receipt != "" && !strings.Contains(f.Receipt, "\n\n") }
 	for i := range m.Files {
 		if f := &m.Files[i]; lacks(*f) {
-			if f.Receipt, err = from.requireReceipt(ctx, f); err != nil {
+			if f.Receipt, err = from.Receipt(ctx, f.Archived()); err != nil {
 				return false, err
 			}
 		}

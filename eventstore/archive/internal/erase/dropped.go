@@ -52,18 +52,12 @@ func (w *Session) planArchiveOnlyEdits(
 	// repeats some state of the dropped events in new ones, so that holds only if the archive has those too.
 	later := max(dropped, drop.Event) >= w.Manifest.Last() || slices.ContainsFunc(plan.Edits, func(d erasure.Edit) bool { return slices.Max(d.Events) > dropped })
 	left.residues = slices.DeleteFunc(s.Residues(dropped), func(r erasure.Residue) bool { return !later && r.Kind != "key" })
-	listed := map[erasure.Key]bool{}
 	for _, m := range s.Messages() {
 		if eventstore.Position(m.ID) > dropped {
 			break
 		}
 		if x.erasedEventByMessage[m.ID] == 0 {
 			left.Copies = append(left.Copies, m.ID)
-		}
-		k := erasure.Key{Channel: m.Channel, Name: m.Key}
-		if m.Version > 0 && m.Key != "" && !s.Holds(k) && !listed[k] {
-			left.Keys = append(left.Keys, k)
-			listed[k] = true
 		}
 	}
 	return left, nil

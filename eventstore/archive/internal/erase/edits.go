@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"reflect"
@@ -123,33 +122,23 @@ func (x *erasures) affectedPositions() []eventstore.Position {
 // and related data that is still in the database.
 type Leftovers struct {
 	Sealed []string               // fields that cannot be erased, because an earlier release's digests depend on them
-	Keys   []erasure.Key          // keys of versioned streams whose messages are all erased, but whose versions are still in the log
 	Copies []eventstore.MessageID // copies of the erased messages, whose failures may still be in the statistics
 
 	Unsigned bool // the broker has no signing key, so the archive no longer passes signature verification
 
-	residues []erasure.Residue // they include Keys
-}
-
-// residueSource is an ErasingSource that also follows residues. It returns errors.ErrUnsupported if the broker is too old.
-type residueSource interface {
-	EraseResidues(ctx context.Context, actor, reason string, residues []erasure.Residue) error
+	residues []erasure.Residue // the keys, offsets and producers of the erased messages
 }
 
 func (left Leftovers) needErasing() bool { return len(left.Copies)+len(left.residues) > 0 }
 
 // erase erases the leftovers in the log.
 func (left Leftovers) erase(ctx context.Context, log ErasingSource, actor, reason string) error {
-	if source, ok := log.(residueSource); ok {
-		for some := range slices.Chunk(left.residues, 5000) {
-			if err := source.EraseResidues(ctx, actor, reason, some); err == nil {
-				left.Keys = nil
-			} else if !errors.Is(err, errors.ErrUnsupported) {
-				return err
-			}
+	for some := range slices.Chunk(left.residues, 5000) {
+		if err := log.EraseResidues(ctx, actor, reason, some); err != nil {
+			return err
 		}
 	}
-	return log.Erase(ctx, actor, reason, left.Copies, left.Keys)
+	return log.Erase(ctx, actor, reason, left.Copies)
 }
 
 // PositionsOf returns the positions at which messages were published.

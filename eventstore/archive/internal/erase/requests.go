@@ -23,9 +23,10 @@ import (
 // ErasingSource is a Source that can erase data in the log that was found only through the archive.
 type ErasingSource interface {
 	writer.Source
-	// Erase erases messages, which the log may have dropped, and the remaining state of keys that have no messages
-	// left.
-	Erase(ctx context.Context, actor, reason string, ids []eventstore.MessageID, keys []erasure.Key) error
+	// Erase erases messages, which the log may have dropped.
+	Erase(ctx context.Context, actor, reason string, ids []eventstore.MessageID) error
+	// EraseResidues erases what dropped messages have left in the log, such as the state of their keys.
+	EraseResidues(ctx context.Context, actor, reason string, residues []erasure.Residue) error
 }
 
 // Request is an erasure that has yet to reach the archive.
@@ -73,7 +74,7 @@ func ApplyRequests(ctx context.Context, m *layout.Manifest, from ErasingSource, 
 // file changes, because after an interruption that record is the only way to find the messages.
 type requestBatch struct {
 	*Session
-	log              ErasingSource       // nil if the source cannot erase; the caller then gets the Leftovers
+	log              ErasingSource       // nil if the source cannot erase
 	endBeforeCatchUp eventstore.Position // the archive's last position before this batch archived new events
 	drop             writer.Drop
 }

@@ -111,7 +111,7 @@ func (w *rewriter) commit(ctx context.Context, r *rewrite) (err error) {
 		return err
 	}
 	if closed, ok := w.log.(closedArchiveSource); ok { // get the file's erasure receipt now, so that the archive verifies even if the run stops
-		if r.next.Receipt, err = closed.requireReceipt(ctx, &r.next); err != nil {
+		if r.next.Receipt, err = closed.Receipt(ctx, r.next.Archived()); err != nil {
 			return err
 		}
 	}

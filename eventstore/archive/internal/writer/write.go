@@ -30,8 +30,11 @@ type Source interface {
 	// events remain. If to is 0, it copies to the end of the log.
 	Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error
 	// Transactions returns the first and last positions of the transactions that begin in a range (see
-	// eventstore.Store.Transactions), or nil if the broker is too old to report them.
+	// eventstore.Store.Transactions).
 	Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error)
+	// Segments returns the first page of Merkle tree segments for the positions in (after, to] (see
+	// eventstore.Store.ExportSegments).
+	Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error)
 	// Events yields the events of a kind from a position on.
 	Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[wire.Event, error]
 	// Note records in the log that a range has been archived (see eventstore.Store.NoteArchive).
@@ -165,13 +168,11 @@ func readTxBoundsAndSeals(ctx context.Context, f *layout.File, from Source, t *l
 	if err != nil {
 		return err
 	}
-	if spans != nil {
-		ranges := make([]string, len(spans))
-		for i, span := range spans {
-			ranges[i] = fmt.Sprintf("[%d,%d)", span[0], span[1])
-		}
-		f.Transactions = "{" + strings.Join(ranges, ",") + "}"
+	ranges := make([]string, len(spans))
+	for i, span := range spans {
+		ranges[i] = fmt.Sprintf("[%d,%d)", span[0], span[1])
 	}
+	f.Transactions = "{" + strings.Join(ranges, ",") + "}"
 	t.Seals = map[eventstore.Position]eventstore.Seal{}
 	f.SealEnds = nil
 	for e, err := range from.Events(ctx, eventstore.LogSealed, f.To+1) {
@@ -191,22 +192,14 @@ func readTxBoundsAndSeals(ctx context.Context, f *layout.File, from Source, t *l
 	return nil
 }
 
-// TreeSource is a Source whose log has a Merkle tree.
-type TreeSource interface {
-	// Segments returns the first page of Merkle tree segments for the positions in (after, to] (see
-	// eventstore.Store.ExportSegments). A broker that is too old to export them returns none.
-	Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error)
-}
-
 // readSegments asks the broker for the Merkle tree segments of a file. first is set for the archive's first file.
 func readSegments(ctx context.Context, from Source, f *layout.File, first bool) (all []tree.Stored, err error) {
-	source, ok := from.(TreeSource)
 	after := f.From - 1
 	if first {
 		after = 0
 	}
-	for ok && after < f.To {
-		page, err := source.Segments(ctx, after, f.To)
+	for after < f.To {
+		page, err := from.Segments(ctx, after, f.To)
 		if err != nil || len(page) == 0 {
 			return all, err
 		}
