@@ -15,6 +15,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -188,7 +189,7 @@ func (m *copyModel) begin(d *database) eventstore.Position {
 func (m *copyModel) damage() {
 	m.publish(m.original)
 	require.NoError(m, m.original.archive())
-	manifest, err := archive.Open(m.folder)
+	manifest, err := archivetest.Manifest(m.folder)
 	require.NoError(m, err)
 	m.original.flipBit(filepath.Join(m.folder, manifest.Files[len(manifest.Files)-1].Name))
 }

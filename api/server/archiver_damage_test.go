@@ -16,6 +16,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/eventstore/wire"
 	"leat/migrations/dbtest"
 	"leat/projections"
@@ -27,7 +28,7 @@ var errDamaged = &eventstore.Error{Code: eventstore.ArchiveDamaged}
 // intact returns the events of the intact files, one per line.
 func (s *tiers) intact() (text string) {
 	for first := eventstore.Position(0); ; {
-		err := archive.Read(s.dir, first, 0, func(_ *wire.Event, line []byte) (bool, error) {
+		err := archive.Search(s.Context(), s.dir, archive.Filter{From: first}, func(_ *wire.Event, line []byte) (bool, error) {
 			text += string(line) + "\n"
 			return true, nil
 		})
@@ -172,7 +173,7 @@ func (s *tiers) drain(queue string) string {
 }
 
 func (s *tiers) rangeOf(path string) [][2]eventstore.Position {
-	m, err := archive.Open(s.dir)
+	m, err := archivetest.Manifest(s.dir)
 	require.NoError(s, err)
 	f := m.Files[slices.IndexFunc(m.Files, func(f archive.File) bool { return f.Name == filepath.Base(path) })]
 	return [][2]eventstore.Position{{f.From, f.To}}
@@ -265,7 +266,7 @@ func TestRestoreWithoutItsBeginning_Long(t *testing.T) {
 	s.add("Ada")
 	s.exec(`select leat.publish('jobs', '"new"'), leat.publish('news', '"new"')`)
 	s.add("Bob")
-	m, err := archive.Open(s.dir)
+	m, err := archivetest.Manifest(s.dir)
 	require.NoError(t, err)
 
 	for i, want := range []string{`"new" 1`, `"kept" "new" 0`} {

@@ -64,7 +64,7 @@ func TestArchiverErasesEffects(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, b.archiver.follower.Run(ctx))
 	var text string
-	require.NoError(t, archive.Read(dir, 0, 0, func(_ *wire.Event, line []byte) (bool, error) {
+	require.NoError(t, archive.Search(t.Context(), dir, archive.Filter{}, func(_ *wire.Event, line []byte) (bool, error) {
 		text += string(line)
 		return true, nil
 	}))

@@ -22,6 +22,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/projections/async"
@@ -227,7 +228,7 @@ func (m *archiveModel) overlap() { m.ran(m.archiveFrom(&interrupted{m.source(), 
 
 // listed returns the files of the manifest, whether or not they exist.
 func (m *archiveModel) listed() []archive.File {
-	manifest, _ := archive.Open(m.dir)
+	manifest, _ := archivetest.Manifest(m.dir)
 	return manifest.Files
 }
 

@@ -14,6 +14,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/queries"
 )
 
@@ -107,7 +108,7 @@ func TestErasureIsPendingUntilTheFilesHaveIt_Long(t *testing.T) {
 
 	// Case: a killed "leat archive" command left a stray file, and the broker has since archived a longer range.
 	s.add("Dan")
-	m, err := archive.Open(s.dir)
+	m, err := archivetest.Manifest(s.dir)
 	require.NoError(t, err)
 	last := m.Files[len(m.Files)-1]
 	left := filepath.Join(s.dir, fmt.Sprintf("events-%019d-%019d.ndjson.zst", last.From, last.To-1))

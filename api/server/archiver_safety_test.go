@@ -22,6 +22,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/eventstore/wire"
 	"leat/migrations/dbtest"
 	"leat/queries"
@@ -98,7 +99,7 @@ func (s *tiers) state() *queries.Archive {
 func (s *tiers) archived() (text string) {
 	_, err := archive.Verify(s.Context(), archive.VerifyConfig{Dir: s.dir})
 	require.NoError(s, err)
-	require.NoError(s, archive.Read(s.dir, 0, 0, func(_ *wire.Event, line []byte) (bool, error) {
+	require.NoError(s, archive.Search(s.Context(), s.dir, archive.Filter{}, func(_ *wire.Event, line []byte) (bool, error) {
 		text += string(line) + "\n"
 		return true, nil
 	}))
@@ -151,7 +152,7 @@ func (s *tiers) scrub() {
 // file's path.
 func (s *tiers) moveEntriesToPart() string {
 	const name = "manifest-aaaaaaaaaa.json"
-	m, err := archive.Open(s.dir)
+	m, err := archivetest.Manifest(s.dir)
 	require.NoError(s, err)
 	entries, err := json.Marshal(m.Files)
 	require.NoError(s, err)

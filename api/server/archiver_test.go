@@ -13,6 +13,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/eventstore/wire"
 	"leat/migrations/dbtest"
 	"leat/queries"
@@ -37,7 +38,7 @@ func TestArchiver(t *testing.T) {
 		return a
 	}
 	archived := func() (text string) {
-		require.NoError(t, archive.Read(dir, 0, 0, func(_ *wire.Event, line []byte) (bool, error) {
+		require.NoError(t, archive.Search(t.Context(), dir, archive.Filter{}, func(_ *wire.Event, line []byte) (bool, error) {
 			text += string(line)
 			return true, nil
 		}))
@@ -138,7 +139,7 @@ func TestRetentionWaitsForAFailingErasure_Long(t *testing.T) {
 	execute(t, pool, `select setval('leat.position_seq', 1500); select leat_core.make_partitions(1000); select leat.publish('q', '"Bob"')`)
 
 	// Make the first archive file unreadable, so that the archiver cannot apply the erasure.
-	manifest, err := archive.Open(dir)
+	manifest, err := archivetest.Manifest(dir)
 	require.NoError(t, err)
 	first := filepath.Join(dir, manifest.Files[0].Name)
 	require.NoError(t, os.Rename(first, first+".away"))

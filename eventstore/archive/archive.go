@@ -44,7 +44,7 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 	if err := store.Create(); err != nil {
 		return m, 0, fmt.Errorf("make the archive: %w", err)
 	}
-	err = withLockedArchive(ctx, from, dir, func(store storage.Store, current *layout.Manifest) error {
+	err = (&ownerGuard{source: from}).withLockedArchive(ctx, dir, func(store storage.Store, current *layout.Manifest) error {
 		defer func() { m = manifestOf(current) }()
 		for _, f := range current.Files { // a run may have ended before recording its last file in the log
 			if err := writer.Note(ctx, from, &f); err != nil && !writer.IsDropped(err) {
@@ -128,17 +128,6 @@ func AddIndexes(ctx context.Context, location string, progress func(done, end ev
 		return cmp.Or(err, damage.Err())
 	})
 	return all, added, err
-}
-
-// Open reads the manifest of an archive, and checks that its files exist. Without a manifest, it
-// returns one that lists no files. Here and in all other functions, dir is a directory or s3://bucket/prefix.
-func Open(dir string) (Manifest, error) {
-	store, err := storage.At(context.Background(), dir)
-	if err != nil {
-		return Manifest{}, err
-	}
-	m, err := layout.Open(store)
-	return manifestOf(&m), err
 }
 
 // ErrUnavailable marks the errors of a request to a bucket, apart from a missing file.

@@ -1,6 +1,7 @@
 // Package archive writes ranges of the log to files, reads them back, and restores a log from them.
 //
 // docs/operations/archives.md and docs/reference/evidence.md describe the formats, and docs/operations/backup.md the restore.
+// The location of an archive is a directory, or s3://bucket/prefix.
 //
 // # Guarantees beyond the manual
 //
@@ -105,5 +106,6 @@
 //	logrows, verify      events as rows of the log; checking an archive offline
 //	restore              filling a database, with a gap for each damaged file
 //
-// Then read scan.go, owner.go, reader.go, eraser.go, follower.go and follower_check.go, which put these together.
+// Then read scan.go, owner.go, reader.go, eraser.go, follower.go and follower_check.go, which put these together. Verify and
+// NewRestore lead straight to internal/verify/verify.go and internal/restore/restore.go.
 package archive

@@ -19,6 +19,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 	"leat/queries"
@@ -188,7 +189,7 @@ func TestFiltersSpareFiles(t *testing.T) {
 			erased = append(erased, e.Messages...)
 		}
 		require.ElementsMatch(t, want, erased)
-		left, err := archive.Find(dir, archive.Selection{MessageIDs: want})
+		left, err := archive.Find(t.Context(), dir, archive.Selection{MessageIDs: want})
 		require.NoError(t, err)
 		require.Empty(t, left)
 		return files
@@ -283,7 +284,7 @@ func BenchmarkThousandFiles(b *testing.B) {
 func TestErasureBesideADamagedFile(t *testing.T) {
 	t.Parallel()
 	l, dir, _ := lateArchive(t, 40, 6)
-	m, err := archive.Open(dir)
+	m, err := archivetest.Manifest(dir)
 	require.NoError(t, err)
 	path := filepath.Join(dir, m.Files[12].Name)
 	whole, err := os.ReadFile(path)
@@ -297,7 +298,7 @@ func TestErasureBesideADamagedFile(t *testing.T) {
 	}
 	requireLeft := func(s archive.Selection, n int) {
 		t.Helper()
-		left, err := archive.Find(dir, s)
+		left, err := archive.Find(t.Context(), dir, s)
 		require.NoError(t, err)
 		require.Len(t, left, n)
 	}
@@ -307,12 +308,12 @@ func TestErasureBesideADamagedFile(t *testing.T) {
 	requireLeft(free(20), 0)
 
 	// The log has recorded an erasure that cannot be applied, so the manifest must keep marking it as unapplied.
-	require.NoError(t, l.Erase(t.Context(), "", "", ids, nil))
+	require.NoError(t, l.Erase(t.Context(), "", "", ids))
 	done, err = archive.Downloads{}.Follow(t.Context(), l, dir, blocked, free(21))
 	require.ErrorContains(t, err, m.Files[12].Name)
 	require.Equal(t, []int64{1}, done)
 	requireLeft(free(21), 0)
-	m, err = archive.Open(dir)
+	m, err = archivetest.Manifest(dir)
 	require.NoError(t, err)
 	require.Less(t, m.Erased, l.erasures[1].Position)
 

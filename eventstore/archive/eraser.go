@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
-	"time"
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/erase"
@@ -117,9 +116,9 @@ func (e *Eraser) Unerased(ctx context.Context, plan *ErasurePlan) (n int, err er
 	return n, err
 }
 
-// ReadErased returns what an archive records as erased. A database restored from an earlier backup may still contain
+// readErased returns what an archive records as erased. A database restored from an earlier backup may still contain
 // that data. With ArchiveDamaged, the result is that of the intact files.
-func ReadErased(dir string) (Erased, error) {
+func readErased(dir string) (erase.Erased, error) {
 	all := erase.NewErased()
 	ctx, skipped := layout.SkipDamaged(context.Background())
 	r, err := NewReader(ctx, dir)
@@ -149,7 +148,7 @@ type messageLookup interface {
 // FindRevived compares the erasures of an archive with a log, and changes neither. Events have to match by their times
 // too, so the archive of an unrelated log yields nothing. With ArchiveDamaged, the result is that of the intact files.
 func FindRevived(ctx context.Context, log ErasingLog, dir string) (Revived, error) {
-	erased, damage := ReadErased(dir)
+	erased, damage := readErased(dir)
 	if damage != nil && !layout.IsDamage(damage) {
 		return Revived{}, damage
 	}
@@ -157,7 +156,7 @@ func FindRevived(ctx context.Context, log ErasingLog, dir string) (Revived, erro
 	return found, cmp.Or(err, damage)
 }
 
-func findUndoneErasures(ctx context.Context, all Erased, log messageLookup) (found Revived, err error) {
+func findUndoneErasures(ctx context.Context, all erase.Erased, log messageLookup) (found Revived, err error) {
 	for e, err := range log.Events(ctx, eventstore.ScheduleDeclared, 0) {
 		var data struct{ Schedule string }
 		if err != nil {
@@ -178,79 +177,4 @@ func findUndoneErasures(ctx context.Context, all Erased, log messageLookup) (fou
 		}
 	})
 	return found, err
-}
-
-// Find returns the archived messages that match an erasure request, whether or not the log still has them. It returns
-// the origin in place of a copy, and includes partial copies in forks, corrections and the messages that they correct.
-// It skips messages that are already erased, and always includes those left by an interrupted EraseClosed.
-func Find(dir string, r Selection) ([]eventstore.MessageID, error) {
-	ctx := context.Background()
-	e, err := NewEraser(ctx, nil, dir)
-	if err != nil {
-		return nil, err
-	}
-	defer e.Close()
-	plan, err := erase.Plan(ctx, e.session.Reader, r, false)
-	if err != nil {
-		return nil, err
-	}
-	return erase.Targets(plan), plan.Damaged
-}
-
-// PublishedAt returns the publish times for ascending message IDs. The times distinguish these messages from others
-// that reused their IDs after an undetected restore.
-func PublishedAt(dir string, ids []eventstore.MessageID) (map[eventstore.MessageID]time.Time, error) {
-	times := map[eventstore.MessageID]time.Time{}
-	if len(ids) == 0 {
-		return times, nil
-	}
-	err := Read(dir, 0, 0, func(e *wire.Event, _ []byte) (bool, error) {
-		id := eventstore.MessageID(e.Position)
-		if _, wanted := slices.BinarySearch(ids, id); wanted {
-			times[id] = e.At
-		}
-		return id < ids[len(ids)-1], nil
-	})
-	return times, err
-}
-
-// Erase applies the log's erasures to an archive, as Write does. In events that the log has dropped, it also erases
-// other data that matches the selection: occurrences of the routing key, and former schedules.
-func Erase(ctx context.Context, from Source, dir string, r Selection) (left Leftovers, err error) {
-	err = withLockedArchive(ctx, from, dir, func(dir storage.Store, m *layout.Manifest) error {
-		left, err = erase.ApplySelection(ctx, m, from, dir, &r)
-		return err
-	})
-	return left, err
-}
-
-// CheckErasable verifies that the archive is writable, belongs to this log and has no damaged files. It reports whether
-// the archive is closed, meaning that the log can no longer append to it.
-func CheckErasable(ctx context.Context, from Source, dir string) (closed bool, err error) {
-	store, m, damage, err := layout.OpenDamaged(ctx, dir)
-	if err == nil {
-		err = damage.Err()
-	}
-	if err != nil {
-		return false, err
-	}
-	for i := range m.Files {
-		if damage, err := m.Files[i].Inspect(ctx, store); damage != nil || err != nil {
-			return false, cmp.Or(err, damage)
-		}
-	}
-	return (&ownerGuard{source: from, allowClosed: true}).checkWritable(ctx, store, &m)
-}
-
-// EraseClosed erases messages, and other data that matches a selection, in an archive that the log no longer appends
-// to. It also completes an interrupted call. The log's other erasures do not apply, because the log may have diverged
-// from the archive. Each rewritten file gets a receipt.
-func EraseClosed(ctx context.Context, from ReceiptSource, dir string, ids []eventstore.MessageID, r Selection) (left Leftovers, err error) {
-	err = (&ownerGuard{source: from, allowClosed: true}).withLockedArchive(ctx, dir, func(dir storage.Store, m *layout.Manifest) error {
-		w := erase.Locked(m, from, dir)
-		defer w.Close()
-		left, err = w.EraseClosed(ctx, from, ids, &r)
-		return err
-	})
-	return left, err
 }

@@ -34,6 +34,22 @@ func UseRealSizes(b *testing.B) {
 	b.Cleanup(useSmallSizes)
 }
 
+// ReadErased returns what an archive records as erased.
+var ReadErased = readErased
+
+// Find returns the messages that an erasure would remove from an archive.
+func Find(ctx context.Context, location string, selection Selection) ([]eventstore.MessageID, error) {
+	r, err := NewReader(ctx, location)
+	if err != nil {
+		return nil, err
+	}
+	plan, err := erase.Plan(ctx, r.reader, selection, false)
+	if err != nil {
+		return nil, err
+	}
+	return erase.Targets(plan), plan.Damaged
+}
+
 // BytesRead returns how much the reader has read of events, indexes and trees.
 func (r *Reader) BytesRead() int64 { return r.reader.Bytes.Load() }
 

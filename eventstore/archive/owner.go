@@ -240,11 +240,7 @@ func (g *ownerGuard) checkWritable(ctx context.Context, dir storage.Store, m *la
 	return g.archiveClosed, nil
 }
 
-// withLockedArchive locks an archive for writing, and calls change. from may be nil.
-func withLockedArchive(ctx context.Context, from Source, location string, change func(dir storage.Store, m *layout.Manifest) error) error {
-	return (&ownerGuard{source: from}).withLockedArchive(ctx, location, change)
-}
-
+// withLockedArchive locks an archive for writing, and calls change.
 func (g *ownerGuard) withLockedArchive(ctx context.Context, location string, change func(dir storage.Store, m *layout.Manifest) error) (err error) {
 	var m layout.Manifest
 	dir, err := storage.At(ctx, location)

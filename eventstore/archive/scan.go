@@ -16,21 +16,6 @@ import (
 	"leat/eventstore/wire"
 )
 
-// Read visits the events from position first to position last, each with its line. 0 means no bound. Read checks the
-// digest of a file before it visits the events of the file. It stops at a damaged file with ArchiveDamaged, whose field
-// First says where to continue.
-func Read(location string, first, last eventstore.Position, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
-	return Scan(location, first, last, time.Time{}, time.Time{}, "", visit)
-}
-
-// Scan is like Read, but skips the files that have no event from since (inclusive) to until (exclusive), or none with the
-// routing key. Zero values select all. The caller still has to check each event, and skipped files are not checked for damage.
-func Scan(
-	location string, first, last eventstore.Position, since, until time.Time, key string, visit func(e *wire.Event, line []byte) (more bool, err error),
-) error {
-	return Search(context.Background(), location, Filter{From: first, To: last, Since: since, Until: until, RoutingKey: key}, visit)
-}
-
 // Filter describes the events that a Search is for. Zero values select all.
 type Filter struct {
 	From, To     eventstore.Position // inclusive
@@ -40,9 +25,12 @@ type Filter struct {
 	RoutingKey   string
 }
 
-// Search is like Scan, but can also look for some kinds of events, or for those of a message. If few blocks of a file may have
-// them, it reads and checks only those blocks, so it may visit some events of a file before it meets damage there. The caller
-// still has to check each event, except for its position. Search reports each file that it opens to [progress.With].
+// Search visits the events that may match a filter, each with its line. The caller still has to check each event, except for its
+// position. Search reports each file that it opens to [progress.With].
+//
+// It checks the digest of a file before it visits the file's events, and stops at a damaged file with ArchiveDamaged, whose field
+// First says where to continue. Files that cannot match are neither read nor checked. In a search for kinds or for a message, the
+// same goes for blocks, so it may visit some events of a file before it meets damage there.
 func Search(ctx context.Context, location string, f Filter, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
 	dir, m, damage, err := layout.OpenDamaged(ctx, location)
 	if err != nil {

@@ -11,11 +11,11 @@ import (
 	"leat/eventstore/wire"
 )
 
-func TestScanSkipsFilesByTheirSummary(t *testing.T) {
+func TestSearchSkipsFilesByTheirSummary(t *testing.T) {
 	t.Parallel()
 	d := toDamage(t, archive.NDJSON)
 	isRead := func(since, until time.Time, key string) (visited bool) {
-		require.NoError(t, archive.Scan(d.dir, 0, 0, since, until, key, func(*wire.Event, []byte) (bool, error) {
+		require.NoError(t, archive.Search(t.Context(), d.dir, archive.Filter{Since: since, Until: until, RoutingKey: key}, func(*wire.Event, []byte) (bool, error) {
 			visited = true
 			return false, nil
 		}))

@@ -88,7 +88,7 @@ func read(t require.TestingT, dir string) (lines log, err error) {
 	if h, ok := t.(*testing.T); ok {
 		h.Helper()
 	}
-	err = archive.Read(dir, 0, 0, func(e *wire.Event, line []byte) (bool, error) {
+	err = archive.Search(context.Background(), dir, archive.Filter{}, func(e *wire.Event, line []byte) (bool, error) {
 		lines = append(lines, append(bytes.Clone(line), '\n'))
 		if same := e.AppendLine(nil); !bytes.Equal(same, lines[len(lines)-1]) {
 			return false, fmt.Errorf("%.1000q beside the line %.1000q", same, line)

@@ -130,7 +130,7 @@ type Error struct {
 	// Resume is where the caller can continue to read a stream, or to commit. Its offset is
 	// the next to read. Set for EpochChanged, OffsetGone, OffsetAhead and CommitBehind.
 	Resume *StreamPosition
-	First  Position // for EventsGone: the first position that is still in the log; for archive.Read: the first after the damaged file
+	First  Position // for EventsGone: the first position that is still in the log; for archive.Search: the first after the damaged file
 	Cause  error    // the underlying error, for logs; not for clients
 
 	Current *KeyVersion // for VersionConflict

@@ -10,7 +10,7 @@ import (
 
 	"leat/api"
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 )
 
 // Each command shows what the intact files have, and then names the damaged one.
@@ -44,7 +44,7 @@ func TestCommandsBesideADamagedFile_Long(t *testing.T) {
 				flip(path + ".index")
 			},
 		} {
-			m, err := archive.Open(dir)
+			m, err := archivetest.Manifest(dir)
 			require.NoError(t, err)
 			first := m.Files[0]
 			damage(filepath.Join(dir, first.Name))
@@ -75,7 +75,7 @@ func TestCommandsBesideADamagedFile_Long(t *testing.T) {
 		}
 	}
 
-	m, err := archive.Open(dirs["ndjson"])
+	m, err := archivetest.Manifest(dirs["ndjson"])
 	require.NoError(t, err)
 	flip(filepath.Join(dirs["ndjson"], m.Files[0].Name+".index"))
 	require.Contains(t, a.verify(exitOK, "", "--archive", dirs["ndjson"]), "the index of "+m.Files[0].Name)

@@ -14,6 +14,7 @@ import (
 	"leat/cmd/leat/internal/brokerlog"
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/migrations/dbtest"
 )
 
@@ -48,11 +49,8 @@ func TestArchiveOwner_Long(t *testing.T) {
 	// The commands of an earlier release ignore the owner. The original then stops, until an operator confirms the erasure.
 	broker, err := client.New(drill.URL, client.Options{})
 	require.NoError(t, err)
-	selection := archive.Selection{RoutingKey: new("bob@example.org")}
-	bob, err := archive.Find(dir, selection)
-	require.NoError(t, err)
 	drill.Leat("erase", "--key", "bob@example.org", "--yes")
-	_, err = archive.EraseClosed(t.Context(), struct{ archive.ReceiptSource }{brokerlog.Log{Broker: broker}}, dir, bob, selection)
+	_, err = archivetest.EraseByReceipts(t.Context(), brokerlog.Log{Broker: broker}, dir, archive.Selection{RoutingKey: new("bob@example.org")})
 	require.NoError(t, err)
 	require.Contains(t, a.Exits(exitFailed, "", "archive", "--to", dir).Errs, "leat erase --archive "+dir)
 	require.Empty(t, a.Leat("log", "--kind", "message.erased"))

@@ -11,7 +11,7 @@ import (
 
 	"leat/api"
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 )
 
 // Damage shows which files of an archive a command reads.
@@ -32,7 +32,7 @@ func TestLogSkipsArchiveFiles_Long(t *testing.T) {
 		return clitest.Value[api.Event](a.Process, append([]string{"log", "--limit", "1"}, flags...)...).At.Format(time.RFC3339Nano)
 	}
 	published, opened := timeOf("--key", "k"), timeOf("--kind", "circuit.opened")
-	m, err := archive.Open(dir)
+	m, err := archivetest.Manifest(dir)
 	require.NoError(t, err)
 	require.NoError(t, os.Truncate(filepath.Join(dir, m.Files[1].Name), 10))
 

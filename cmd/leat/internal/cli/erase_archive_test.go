@@ -18,6 +18,7 @@ import (
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 )
 
 // correctedTwice publishes a message, dead-letters and corrects it twice with new routing keys, and archives the whole
@@ -98,10 +99,8 @@ func TestEraseByReceipts_Long(t *testing.T) {
 	require.NoError(t, err)
 	erase := func(messages int) error {
 		selection := archive.Selection{RoutingKey: new("third")}
-		found, err := archive.Find(dir, selection)
-		require.NoError(t, err)
-		require.Len(t, found, messages)
-		_, err = archive.EraseClosed(t.Context(), &oneReceipt{Log: brokerlog.Log{Broker: broker}}, dir, found, selection)
+		found, err := archivetest.EraseByReceipts(t.Context(), &oneReceipt{Log: brokerlog.Log{Broker: broker}}, dir, selection)
+		require.Equal(t, messages, found)
 		return err
 	}
 	require.ErrorIs(t, erase(3), io.ErrUnexpectedEOF)
@@ -152,7 +151,10 @@ func TestEraseRemovesTheKeyOfAnErasedMessage_Long(t *testing.T) {
 				a.Leat("archive", "--to", t.TempDir())
 				a.dropClosed()
 			}
-			isClosed, err := archive.CheckErasable(t.Context(), brokerlog.Log{Broker: broker}, dir)
+			eraser, err := archive.NewEraser(t.Context(), brokerlog.Log{Broker: broker}, dir)
+			require.NoError(t, err)
+			defer eraser.Close()
+			isClosed, err := eraser.Check(t.Context())
 			require.NoError(t, err)
 			require.Equal(t, closed, isClosed)
 			require.NotContains(t, a.Leat("log", "--archive", dir), "DE03")

@@ -21,6 +21,7 @@ import (
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/eventstore/evidence"
 	"leat/migrations/dbtest"
 )
@@ -194,7 +195,7 @@ func mutateProofs(v *verdicts, proofs []string, auditor trustAnchors) {
 // the manifest to match each altered file.
 func mutateArchive(v *verdicts, dir string, auditor trustAnchors) {
 	t := v.t
-	manifest, err := archive.Open(dir)
+	manifest, err := archivetest.Manifest(dir)
 	require.NoError(t, err)
 	require.Len(t, manifest.Files, 1)
 	name := manifest.Files[0].Name

@@ -19,7 +19,7 @@ import (
 	httpapi "leat/api/http"
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore"
-	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/migrations/dbtest"
 )
 
@@ -267,7 +267,7 @@ func TestNoAnswerForgetsAGap_Long(t *testing.T) {
 		old.Leat("purge", "orders", "--yes")
 		old.Leat("archive", "--to", old.dir)
 	}
-	manifest, err := archive.Open(old.dir)
+	manifest, err := archivetest.Manifest(old.dir)
 	require.NoError(t, err)
 	require.NoError(t, os.Remove(filepath.Join(old.dir, manifest.Files[len(manifest.Files)-2].Name)))
 
@@ -352,7 +352,7 @@ func TestLogContinuesIntoTheArchive(t *testing.T) {
 	}, timeout, 10*time.Millisecond)
 
 	// Another broker has none of the files in its cache.
-	manifest, err := archive.Open(s.dir)
+	manifest, err := archivetest.Manifest(s.dir)
 	require.NoError(t, err)
 	require.NoError(t, os.Truncate(filepath.Join(s.dir, manifest.Files[0].Name), 10))
 	other := clitest.Serve(t, "--database-url", clitest.Value[api.Status](s.Process, "status").DatabaseURL, "--archive", s.dir)

@@ -11,4 +11,7 @@ const timeout = clitest.Timeout
 
 var command = clitest.Command
 
-func TestMain(m *testing.M) { os.Exit(clitest.Main(m, Run)) }
+func TestMain(m *testing.M) {
+	version = "1.100.0" // newer than the brokers that tests imitate
+	os.Exit(clitest.Main(m, Run))
+}

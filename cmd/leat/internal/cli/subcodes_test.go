@@ -28,11 +28,11 @@ func TestAdviceFollowsTheSubcode(t *testing.T) {
 
 	const noAdvice, tooOld, versioned = `^leat: channel_not_found: .*\n$`, `too old for leat dead-letters recover --id:`, `leat channel alter . --versioned`
 	for _, c := range []struct {
-		args     string
-		route    string // a request that causes the error, if the command does not
-		code     eventstore.Code
-		subcode  string
-		printed  string
+		args    string
+		route   string // a request that causes the error, if the command does not
+		code    eventstore.Code
+		subcode string
+		printed string
 	}{
 		{"poll s", "", eventstore.ChannelNotFound, domain.SubcodeWrongKind, noAdvice},
 		{"poll x", "", eventstore.ChannelNotFound, domain.SubcodeWrongKind, noAdvice},

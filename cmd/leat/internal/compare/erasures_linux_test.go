@@ -83,7 +83,7 @@ func (l *erasureLoad) requireErasedIn(tb testing.TB, dir string) {
 	for _, d := range l.erased {
 		var stored string
 		position := eventstore.Position(d.MessageID)
-		require.NoError(tb, archive.Read(dir, position, position, func(_ *api.Event, line []byte) (bool, error) {
+		require.NoError(tb, archive.Search(tb.Context(), dir, archive.Filter{From: position, To: position}, func(_ *api.Event, line []byte) (bool, error) {
 			stored = string(line)
 			return false, nil
 		}))

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/migrations/dbtest"
 )
 
@@ -47,7 +47,7 @@ func TestEraseChecksTheArchiveFirst(t *testing.T) {
 	own, foreign := t.TempDir(), t.TempDir()
 	broker.Leat("archive", "--to", own)
 	other.Leat("archive", "--to", foreign)
-	m, err := archive.Open(own)
+	m, err := archivetest.Manifest(own)
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(own, m.Files[0].Name), make([]byte, m.Files[0].Size), 0o600))
 

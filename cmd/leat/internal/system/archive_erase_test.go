@@ -13,6 +13,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/migrations/dbtest"
 )
 
@@ -26,7 +27,7 @@ func TestEraseArchive(t *testing.T) {
 			broker, dir, before := archived(t, format, format)
 			equal := func() archive.Manifest {
 				t.Helper()
-				m, err := archive.Open(dir)
+				m, err := archivetest.Manifest(dir)
 				require.NoError(t, err)
 				require.Equal(t, broker.Leat("log", "--to", m.Files[len(m.Files)-1].To.String()), broker.Leat("log", "--archive", dir))
 				for _, f := range m.Files {
@@ -118,7 +119,7 @@ func TestEraseOnlyInArchive(t *testing.T) {
 	require.NotContains(t, kept, "Ada")
 	require.Contains(t, kept, "Bob")
 	require.Contains(t, broker.Leat("log", "--kind", "message.erased"), "asked")
-	m, err := archive.Open(dir)
+	m, err := archivetest.Manifest(dir)
 	require.NoError(t, err)
 	require.Contains(t, broker.Leat("log", "--kind", "log.archived"), m.Files[0].SHA256.String())
 	require.NotContains(t, broker.Leat("erase", "--key", "c1", "--archive", dir, "--yes"), "only in the archive")

@@ -23,6 +23,7 @@ import (
 
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/migrations/dbtest"
 )
 
@@ -178,7 +179,7 @@ func (a *archiving) kill(path string, after int, later time.Duration) (files []s
 // whole compares the archive with the log. The archive may still be empty.
 func (a *archiving) whole() (m archive.Manifest) {
 	a.Helper()
-	m, err := archive.Open(a.dir)
+	m, err := archivetest.Manifest(a.dir)
 	require.NoError(a, err)
 	if len(m.Files) == 0 {
 		return m

@@ -16,6 +16,7 @@ import (
 	"leat/api"
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/migrations/dbtest"
 )
 
@@ -113,7 +114,7 @@ func bucketDisaster(t *testing.T, p prefix) {
 	}
 	broker.Stop(syscall.SIGKILL)
 
-	m, err := archive.Open(p.url)
+	m, err := archivetest.Manifest(p.url)
 	require.NoError(t, err)
 	listed := []string{"manifest.json", "lock.json"}
 	for _, f := range m.Files {
@@ -135,7 +136,7 @@ func bucketDisaster(t *testing.T, p prefix) {
 // killDuringRewrite starts a broker, and kills it when an erasure has replaced a file, but not yet deleted the old one.
 func killDuringRewrite(t *testing.T, p prefix, bucket *badBucket, flags []string) {
 	t.Helper()
-	m, err := archive.Open(p.url)
+	m, err := archivetest.Manifest(p.url)
 	require.NoError(t, err)
 	var reached atomic.Bool
 	p.inject(func(w http.ResponseWriter, r *http.Request, pass http.Handler) {

@@ -22,6 +22,7 @@ import (
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -60,7 +61,7 @@ func TestBucket(t *testing.T) {
 // requireWhole requires an archive that verifies and equals the log, in a prefix that has nothing else.
 func requireWhole(t *testing.T, p prefix, broker *process) archive.Manifest {
 	t.Helper()
-	m, err := archive.Open(p.url)
+	m, err := archivetest.Manifest(p.url)
 	require.NoError(t, err)
 	_, err = archive.Verify(t.Context(), archive.VerifyConfig{Dir: p.url})
 	require.NoError(t, err)
@@ -227,7 +228,7 @@ func bucketWriters(t *testing.T, p prefix, broker *process) {
 			p.expireLease()
 			return command(t.Context(), "", broker.Args("archive", "--to", p.url)...).Code == exitOK
 		}, timeout, time.Millisecond)
-		written, err := archive.Open(p.url)
+		written, err := archivetest.Manifest(p.url)
 		require.NoError(t, err)
 
 		close(thaw)

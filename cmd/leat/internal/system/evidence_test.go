@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/migrations/dbtest"
 )
 
@@ -90,7 +90,7 @@ func forgeArchive(t *testing.T, from string, change func([]byte) []byte) (dir, f
 	t.Helper()
 	dir = t.TempDir()
 	require.NoError(t, os.CopyFS(dir, os.DirFS(from)))
-	m, err := archive.Open(dir)
+	m, err := archivetest.Manifest(dir)
 	require.NoError(t, err)
 	f := &m.Files[0]
 	packed, err := os.ReadFile(filepath.Join(dir, f.Name))
@@ -140,7 +140,7 @@ func TestVerifyArchive(t *testing.T) {
 
 	short := t.TempDir()
 	require.NoError(t, os.CopyFS(short, os.DirFS(dir)))
-	m, err := archive.Open(short)
+	m, err := archivetest.Manifest(short)
 	require.NoError(t, err)
 	m.Files = m.Files[:1]
 	saveManifest(t, short, m)

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore/archive"
+	"leat/eventstore/archive/archivetest"
 	"leat/migrations/dbtest"
 )
 
@@ -37,7 +37,7 @@ func TestErasureLeavesTheEndOfARestore(t *testing.T) {
 	}
 	requireEnd()
 
-	m, err := archive.Open(dir)
+	m, err := archivetest.Manifest(dir)
 	require.NoError(t, err)
 	require.NotContains(t, m.Files[0].Transactions, erasure+")")
 	m.Files[0].Transactions = fmt.Sprintf("{[%s,%s)}", edited, erasure) // like release 1.2.0, record everything up to the erasure as one transaction

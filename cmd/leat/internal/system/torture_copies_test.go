@@ -99,7 +99,7 @@ func (c *copies) checkArchive() {
 		c.violation(0, "the archive does not verify: %s%s", done.Out, done.Errs)
 	}
 	read, last := 0, eventstore.Position(0)
-	require.NoError(c, archive.Read(c.archive, 0, end, func(e *wire.Event, _ []byte) (bool, error) {
+	require.NoError(c, archive.Search(c.Context(), c.archive, archive.Filter{To: end}, func(e *wire.Event, _ []byte) (bool, error) {
 		if archived := eventIdentity(*e) + string(e.Bytes()); archived != logged[read] {
 			c.violation(0, "the archive has %s, where the log has %s", archived, logged[read])
 			return false, nil

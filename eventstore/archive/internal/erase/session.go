@@ -54,15 +54,6 @@ func (w *Session) ReadIntact(ctx context.Context, use func(*lookup.Snapshot) err
 	return skipped(), err
 }
 
-// ApplySelection is like Apply, and also erases what matches a selection in the events that the log has dropped.
-func ApplySelection(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store, r *Selection) (_ Leftovers, err error) {
-	b := newRequestBatch(m, from, dir, m.Last())
-	selected := &Request{Selection: *r}
-	defer b.Close()
-	err = b.applyToFiles(ctx, []*Request{selected})
-	return selected.leftovers, err
-}
-
 // Apply applies the erasures of the log to the files of the archive. since is the last position of the
 // archive before this run.
 func Apply(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store, since eventstore.Position) error {

@@ -155,8 +155,8 @@ func (k *Keys) MayFork(streams []int64) bool {
 // ListsKinds reports whether lookups can rely on Kinds.
 func (k *Keys) ListsKinds() bool { return k.Detailed() && len(k.Kinds) > 0 }
 
-// MayHaveKind reports whether the events may include one of some kinds. An empty list matches anything.
-func (k *Keys) MayHaveKind(kinds []eventstore.Kind) bool {
+// mayHaveAnyKind reports whether the events may include one of some kinds. An empty list matches anything.
+func (k *Keys) mayHaveAnyKind(kinds []eventstore.Kind) bool {
 	return len(kinds) == 0 || slices.ContainsFunc(kinds, k.mayHaveKind)
 }
 
@@ -437,7 +437,7 @@ func MayMatch(since, until time.Time, kinds []eventstore.Kind, key string) func(
 	terms := KeyTerms(key)
 	return func(k *Keys) bool {
 		inPeriod := k.Latest >= since.UnixMicro() && (until.IsZero() || time.UnixMicro(k.Earliest).Before(until))
-		return inPeriod && k.MayHaveKind(kinds) && (key == "" || k.MayHaveTerm(terms))
+		return inPeriod && k.mayHaveAnyKind(kinds) && (key == "" || k.MayHaveTerm(terms))
 	}
 }
 

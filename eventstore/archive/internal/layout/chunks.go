@@ -25,8 +25,8 @@ func (f *File) ReadChunk(dir storage.Store, x *index.Index, n int, tail codec.Pi
 	if err != nil {
 		return nil, err
 	}
-	if sum, err := ChunkSum(tail[x.Tail], bytes.NewReader(body)); err != nil || !bytes.Equal(sum, c.Sum) {
-		return nil, fmt.Errorf("%s %w", dir.Path(f.Name), ErrDigest)
+	if sum, err := chunkSum(tail[x.Tail], bytes.NewReader(body)); err != nil || !bytes.Equal(sum, c.Sum) {
+		return nil, fmt.Errorf("%s %w", dir.Path(f.Name), errDigest)
 	}
 	return codec.Pieces{c.Offset: body, x.Tail: tail[x.Tail]}, nil
 }
@@ -38,7 +38,7 @@ func (f *File) readRange(dir storage.Store, offset, size int64) ([]byte, error) 
 	}
 	defer file.Close()
 	if file.Size() != f.Size {
-		return nil, fmt.Errorf("%s %w", dir.Path(f.Name), ErrDigest)
+		return nil, fmt.Errorf("%s %w", dir.Path(f.Name), errDigest)
 	}
 	data := make([]byte, size)
 	if _, err := io.ReadFull(io.NewSectionReader(file, offset, size), data); err != nil {

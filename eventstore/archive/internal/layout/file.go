@@ -24,7 +24,7 @@ import (
 func (f *File) Verify(dir storage.Store) (err error) {
 	defer func() { err = f.Blame(err) }()
 	err = f.compareDigest(dir, f.Size)
-	if !errors.Is(err, ErrDigest) || f.Format == codec.Parquet { // the Parquet library must not be given a damaged file
+	if !errors.Is(err, errDigest) || f.Format == codec.Parquet { // the Parquet library must not be given a damaged file
 		return err
 	}
 	last := f.From - 1
@@ -38,8 +38,8 @@ func (f *File) Verify(dir storage.Store) (err error) {
 	return fmt.Errorf("%s is not what was archived: it is damaged behind position %d: %w", dir.Path(f.Name), last, failure)
 }
 
-// ErrDigest follows the path of a file whose content differs from the manifest.
-var ErrDigest = errors.New("is not what was archived: its SHA-256 differs from the manifest's")
+// errDigest follows the path of a file whose content differs from the manifest.
+var errDigest = errors.New("is not what was archived: its SHA-256 differs from the manifest's")
 
 func (f *File) compareDigest(dir storage.Store, size int64) error {
 	file, err := dir.Open(f.Name, size)
@@ -55,7 +55,7 @@ func (f *File) checkDigest(dir storage.Store, content io.Reader) error {
 	if _, err := io.Copy(sum, content); err != nil {
 		return fmt.Errorf("read %s: %w", dir.Path(f.Name), err)
 	} else if eventstore.Digest(sum.Sum(nil)) != f.SHA256 {
-		return fmt.Errorf("%s %w", dir.Path(f.Name), ErrDigest)
+		return fmt.Errorf("%s %w", dir.Path(f.Name), errDigest)
 	}
 	return nil
 }
@@ -155,13 +155,13 @@ func (f *File) OpenTree(dir storage.Store) (t TreeFile, open tree.Segments, err 
 func (f *File) Pack(dir storage.Store, events int64, lines func(io.Writer) error) error {
 	return dir.Write(f.Name, func(file *os.File) error {
 		sum := sha256.New()
-		size := &Counter{To: io.MultiWriter(file, sum)}
+		size := &counter{To: io.MultiWriter(file, sum)}
 		packed, err := codec.Of(f.Format).Write(size)
 		if err != nil {
 			return err
 		}
 		text := sha256.New()
-		plain := &Counter{To: packed}
+		plain := &counter{To: packed}
 		if f.Format == codec.Parquet {
 			plain.To = io.MultiWriter(packed, text)
 		}
@@ -206,14 +206,14 @@ func verifyParquet(file *os.File, lines eventstore.Digest) error {
 	return nil
 }
 
-// Counter counts the written bytes and lines.
-type Counter struct {
+// counter counts the written bytes and lines.
+type counter struct {
 	To    io.Writer
 	bytes int64
 	Lines int64
 }
 
-func (c *Counter) Write(data []byte) (int, error) {
+func (c *counter) Write(data []byte) (int, error) {
 	n, err := c.To.Write(data)
 	c.bytes += int64(n)
 	c.Lines += int64(bytes.Count(data[:n], []byte{'\n'}))
@@ -229,7 +229,7 @@ func (f *File) WithVerified(dir storage.Store, use func(io.ReaderAt) error) erro
 	defer file.Close()
 	return f.Blame(storage.Spool(file, func(local storage.File) error {
 		if local.Size() != f.Size {
-			return fmt.Errorf("%s %w", dir.Path(f.Name), ErrDigest)
+			return fmt.Errorf("%s %w", dir.Path(f.Name), errDigest)
 		} else if err := f.checkDigest(dir, io.NewSectionReader(local, 0, f.Size)); err != nil {
 			return err
 		}

@@ -28,8 +28,8 @@ const (
 	indexFormat    = "leat-index-1" // readers treat an index in any other format as damaged
 )
 
-// ChunkSum returns the checksum of a chunk, which also covers the tail of its file.
-func ChunkSum(tail []byte, data io.Reader) ([]byte, error) {
+// chunkSum returns the checksum of a chunk, which also covers the tail of its file.
+func chunkSum(tail []byte, data io.Reader) ([]byte, error) {
 	sum := sha256.New()
 	sum.Write(tail)
 	_, err := io.Copy(sum, data)
@@ -50,7 +50,7 @@ func (f *File) BuildIndex(file io.ReaderAt) (x *index.Index, err error) {
 	terms := map[index.Term]bool{}
 	for i := range x.Chunks {
 		c := &x.Chunks[i]
-		if c.Sum, err = ChunkSum(tail, io.NewSectionReader(file, c.Offset, c.Size)); err != nil {
+		if c.Sum, err = chunkSum(tail, io.NewSectionReader(file, c.Offset, c.Size)); err != nil {
 			return nil, err
 		}
 		events, err := codec.Of(f.Format).Open(file, f.Size, i, c)

@@ -12,16 +12,16 @@ import (
 	"leat/eventstore/archive/internal/storage"
 )
 
-// ConcurrentSource is a Source that is safe for concurrent use. A busy broker serves many requests at once, so an archiver
+// concurrentSource is a Source that is safe for concurrent use. A busy broker serves many requests at once, so an archiver
 // that does one thing at a time gets too small a share of the CPU to keep up.
-type ConcurrentSource interface {
+type concurrentSource interface {
 	// Concurrency returns how many files may be read from the log at once.
 	Concurrency() int
 }
 
 // Concurrency returns how many files may be written at once.
 func Concurrency(from Source) int {
-	if source, ok := from.(ConcurrentSource); ok {
+	if source, ok := from.(concurrentSource); ok {
 		return max(1, source.Concurrency())
 	}
 	return 1

@@ -19,7 +19,7 @@ import (
 	"leat/eventstore/wire"
 )
 
-// Source is a broker with the log to archive. Give it the method Database(context.Context) (Database, error) too, and it
+// Source is a broker with the log to archive. If it also has the method Database (see archive.Database), it
 // writes only to the archives that its database owns.
 type Source interface {
 	// Seal extends the log's hash chain over new events, and returns the last position that it covers.
