@@ -77,8 +77,8 @@ var commandSynonyms = map[string]string{
 	"channel": "queue queues stream streams exchange exchanges topic topics list ls declare create",
 	"publish": "send pub produce enqueue", "poll": "get receive", "tail": "subscribe sub follow", "link": "bind binding bindings",
 	"context": "login", "serve": "start run server", "declare": "create add new", "create": "declare add new", "save": "add create set",
-	"delete": "remove rm drop", "list": "ls", "show": "info describe", "alter": "update edit set", "use": "select switch",
-	"log": "audit", "trace": "audit", "dead-letters": "dlq",
+	"delete": "remove rm drop", "list": "ls", "show": "info describe get", "alter": "update edit set", "use": "select switch",
+	"log": "audit replay", "republish": "replay", "trace": "audit", "dead-letters": "dlq",
 }
 
 // flagSynonyms maps commonly guessed flag names to the real flags, for suggestions.
