@@ -105,7 +105,6 @@ func TestEveryReadOfHistoryIsAQuestion(t *testing.T) {
 	t.Parallel()
 	type operation struct {
 		OperationID string
-		Deprecated  bool
 	}
 	for path, methods := range clitest.Decode[struct {
 		Paths map[string]map[string]operation
@@ -113,7 +112,7 @@ func TestEveryReadOfHistoryIsAQuestion(t *testing.T) {
 		for method, op := range methods {
 			route := regexp.MustCompile(`(?i)^` + method + " " + regexp.MustCompile(`\{\w+\}`).ReplaceAllString(path, `[^/?]+`) + `($|[? ])`)
 			asked := slices.ContainsFunc(questions, func(q question) bool { return route.MatchString(q.route) })
-			if (method == "get" || method == "post") && !op.Deprecated {
+			if method == "get" || method == "post" {
 				assert.NotEqual(t, asked, slices.Contains(routesWithoutHistory, op.OperationID),
 					"%s belongs either in questions or in routesWithoutHistory", op.OperationID)
 			}

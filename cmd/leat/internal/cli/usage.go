@@ -115,8 +115,8 @@ func explainFlagError(cmd *cobra.Command, err error) error {
 	}
 	var near []string
 	cmd.Flags().VisitAll(func(flag *pflag.Flag) {
-		if !flag.Hidden && (flagSynonyms[name] == flag.Name || levenshtein.ComputeDistance(name, flag.Name) <= len(name)/3 ||
-			strings.HasSuffix(name, "-"+flag.Name) || slices.Contains(strings.Split(flag.Name, "-"), name)) {
+		if flagSynonyms[name] == flag.Name || levenshtein.ComputeDistance(name, flag.Name) <= len(name)/3 ||
+			strings.HasSuffix(name, "-"+flag.Name) || slices.Contains(strings.Split(flag.Name, "-"), name) {
 			near = append(near, "--"+flag.Name)
 		}
 	})
