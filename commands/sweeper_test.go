@@ -11,7 +11,6 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
-	"leat/eventstore/quiet"
 	"leat/migrations/dbtest"
 )
 
@@ -101,7 +100,7 @@ func TestScansRestWhileTheLogIsStill(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`)
-	var scan quiet.Scan
+	var scan eventstore.QuietScan
 	due := func() bool { return scan.Due(ctx, pool, 1000) }
 	rest := func() { require.Eventually(t, func() bool { return !due() }, timeout, time.Millisecond) }
 	require.True(t, due())

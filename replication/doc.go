@@ -142,7 +142,7 @@
 // # Idle checks
 //
 // Once a second, a broker checks its waiting queues, consumers, subscribed streams and leases against the tables. A check of
-// more than eight items first reads the log's position (eventstore/quiet). If no position was drawn since the last check,
+// more than eight items first reads the log's position (eventstore.QuietScan). If no position was drawn since the last check,
 // and all were settled by then, nothing can have changed, and the check is skipped. It still runs every 10 s, which finds
 // manual edits of the tables.
 //

@@ -14,7 +14,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"leat/eventstore"
-	"leat/eventstore/quiet"
 	"leat/eventstore/readbudget"
 )
 
@@ -87,9 +86,9 @@ type Hub struct {
 	fillQueue            []*ring // rings that wait for their missing messages to be loaded
 	stopped              bool
 
-	lastErasedEvent  eventstore.Position // last message.erased event seen; only pollStreamsLoop uses it
-	lastIndexedEvent eventstore.Position // last stream.indexed event seen; only pollStreamsLoop uses it
-	fullPollSchedule quiet.Scan          // decides when to poll all streams; only pollStreamsLoop uses it
+	lastErasedEvent  eventstore.Position  // last message.erased event seen; only pollStreamsLoop uses it
+	lastIndexedEvent eventstore.Position  // last stream.indexed event seen; only pollStreamsLoop uses it
+	fullPollSchedule eventstore.QuietScan // decides when to poll all streams; only pollStreamsLoop uses it
 
 	// Only the tail's goroutine uses these fields.
 	dirtyRings  []*ring

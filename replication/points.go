@@ -13,7 +13,6 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
-	"leat/eventstore/quiet"
 	"leat/eventstore/spec"
 )
 
@@ -34,7 +33,7 @@ type Points struct {
 	logger           *slog.Logger
 	brokerID         string
 	committer        committer
-	fullPollSchedule quiet.Scan // decides when to poll the cursors; only maintainLeases uses it
+	fullPollSchedule eventstore.QuietScan // decides when to poll the cursors; only maintainLeases uses it
 
 	mu                sync.Mutex
 	members           map[*membership]struct{}

@@ -10,7 +10,6 @@ import (
 	"leat/commands/internal/telemetry"
 	"leat/commands/internal/usage"
 	"leat/eventstore"
-	"leat/eventstore/quiet"
 )
 
 // Deliverer serves the polls and consumers of one broker, with a dispatcher for each queue.
@@ -19,7 +18,7 @@ type Deliverer struct {
 	usageTracker      *usage.Tracker
 	registry          consumerRegistry
 	stallStrikes      stallStrikes
-	registryScan      quiet.Scan                  // skips scans of leat.queue_uses while the log is idle; used only by reconcileConsumers
+	registryScan      eventstore.QuietScan        // skips scans of leat.queue_uses while the log is idle; used only by reconcileConsumers
 	rounds            *batch.Coalescer[batch.Job] // batches acks and fast claims into rounds
 	blockedAckSlots   chan struct{}               // semaphore for transactions of acks that are blocked by a lock
 	slowClaimSlots    chan struct{}               // semaphore for slow claims, so that other commands still get connections

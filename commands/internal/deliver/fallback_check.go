@@ -6,7 +6,6 @@ import (
 
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
-	"leat/eventstore/quiet"
 )
 
 // slowLookup is core.SlowScan in SQL.
@@ -71,7 +70,7 @@ func (dl *Deliverer) fallbackCheckLoop() {
 	var (
 		full time.Time           // time of the last check of all queues
 		seen eventstore.Position // the checks have covered all events up to here
-		scan quiet.Scan
+		scan eventstore.QuietScan
 	)
 	for {
 		every := dl.env.Notifier.LookEvery()
@@ -124,7 +123,7 @@ func (dl *Deliverer) recordCheck(queues []eventstore.ChannelID, began time.Time)
 	}
 }
 
-func (dl *Deliverer) isScanDue(scan *quiet.Scan, queues int) bool {
+func (dl *Deliverer) isScanDue(scan *eventstore.QuietScan, queues int) bool {
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
 	return scan.Due(ctx, dl.env.Pool, queues)

@@ -1,5 +1,4 @@
-// Package quiet lets the broker skip its periodic scans while the log is idle.
-package quiet
+package eventstore
 
 import (
 	"context"
@@ -16,28 +15,28 @@ const (
 	maxCheapScanItems = 8
 )
 
-// Scan remembers how much of the log a periodic scan has covered. The zero value has covered nothing.
-// It is not safe for concurrent use.
-type Scan struct {
+// QuietScan lets a periodic scan be skipped while the log is idle. It remembers how much of the log the scan has covered,
+// which is nothing for the zero value. It is not safe for concurrent use.
+type QuietScan struct {
 	scannedTo     int64     // position up to which all appends had ended before the last scan
 	lastScanStart time.Time // start of the last scan
 }
 
-// logUnchangedSQL checks whether the log is unchanged since the last scan. An append whose transaction is still open counts as
+// logIdleSQL checks whether the log is unchanged since the last scan. An append whose transaction is still open counts as
 // a change, so scans continue until it ends.
-const logUnchangedSQL = `-- eventstore.logUnchanged
+const logIdleSQL = `-- eventstore.logIdle
 select s.last_value = $1, case when s.last_value = $1 then $1 else leat_core.settled_position() end
 from leat.position_seq s`
 
 // Due reports whether a scan of the given number of items could find something new. It cannot if no log position was
 // allocated since the last scan, and all earlier appends had ended by then. After true, the caller scans in a later
 // statement, and calls Reset if that fails. If the database does not respond, the scan is due.
-func (s *Scan) Due(ctx context.Context, pool *pgxpool.Pool, items int) bool {
+func (s *QuietScan) Due(ctx context.Context, pool *pgxpool.Pool, items int) bool {
 	var (
 		still   bool
 		settled int64
 	)
-	if items <= maxCheapScanItems || pool.QueryRow(ctx, logUnchangedSQL, s.scannedTo).Scan(&still, &settled) != nil {
+	if items <= maxCheapScanItems || pool.QueryRow(ctx, logIdleSQL, s.scannedTo).Scan(&still, &settled) != nil {
 		s.Reset()
 		return true
 	}
@@ -50,4 +49,4 @@ func (s *Scan) Due(ctx context.Context, pool *pgxpool.Pool, items int) bool {
 }
 
 // Reset makes the next scan due.
-func (s *Scan) Reset() { *s = Scan{} }
+func (s *QuietScan) Reset() { *s = QuietScan{} }
