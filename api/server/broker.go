@@ -21,7 +21,6 @@ import (
 	httpapi "leat/api/http"
 	"leat/api/internal/budget"
 	"leat/api/internal/chunked"
-	"leat/api/mirrors"
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/supervise"
@@ -57,7 +56,7 @@ type broker struct {
 	api              *httpapi.Handler
 	amqp             *amqp.Server
 	points           *replication.Points
-	mirrors          *mirrors.Mirrors
+	mirrors          *mirrorHost
 	asyncProjections *async.Service
 	httpServer       *http.Server
 	setIdleTasks     func(tasks []string) // tells background tasks that they have no work
@@ -103,10 +102,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		Commands: b.commands, Queries: reader, Logger: logger, Closed: config.requiresAuth(), Issuer: config.Issuer, LogID: config.logID,
 	})
 	subscriptions := streamsAdapter{b.hub, b.commands, telemetry.traces}
-	b.mirrors = &mirrors.Mirrors{
-		Commands: b.commands, Queries: reader, Streams: subscriptions, Head: b.logHead, Event: httpapi.EventOf, Broker: id, Logger: logger,
-		LogID: config.logID,
-	}
+	b.mirrors = &mirrorHost{queries: reader, streams: subscriptions, head: b.logHead, broker: id, logger: logger, logID: config.logID}
 	input := budget.New(config.InputBudget)
 	telemetry.metrics.MustRegister(inputBytesGauge(input))
 	b.amqp = amqp.New(amqp.Config{
@@ -222,7 +218,7 @@ func (b *broker) run(ctx context.Context, config Config, maintenance []task) err
 	working, stopWorking := context.WithCancel(failed)
 	defer stopWorking()
 	group.Go(func() error { return b.commands.Run(working) })
-	group.Go(func() error { return b.mirrors.Run(working) })
+	group.Go(func() error { return b.mirrors.run(working) })
 	group.Go(func() error { return b.serve(working, config) })
 
 	select {

@@ -1,5 +1,4 @@
-// Package mirrors connects package replication/mirrors to the broker's queries and to the API's encoding of events.
-package mirrors
+package server
 
 import (
 	"cmp"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"leat/api"
+	httpapi "leat/api/http"
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/literal"
@@ -19,42 +19,41 @@ import (
 	"leat/replication/mirrors"
 )
 
-// Mirrors runs the mirrors while this broker is responsible for them.
-type Mirrors struct {
-	Commands *commands.Broker // not used; all other fields are required
-	Queries  *queries.Queries
-	Streams  api.Streams
-	Head     *eventstore.Head               // tracks the end of the log
-	Event    func(*queries.Event) api.Event // encodes the events that a log mirror sends
-	Broker   string                         // id of this broker in leat.brokers
-	Logger   *slog.Logger
-	LogID    eventstore.LogID // which each message names; optional
+// mirrorHost runs the mirrors while this broker is responsible for them. It connects package mirrors to the broker's queries, and
+// to the API's encoding of events.
+type mirrorHost struct {
+	queries *queries.Queries
+	streams api.Streams
+	head    *eventstore.Head // tracks the end of the log
+	broker  string           // ID of this broker in leat.brokers
+	logger  *slog.Logger
+	logID   eventstore.LogID // which each message names
 }
 
-// Run works until the context ends. While the database is unavailable, it tries again.
-func (m *Mirrors) Run(ctx context.Context) error {
+// run works until the context ends. While the database is unavailable, it tries again.
+func (m *mirrorHost) run(ctx context.Context) error {
 	runner := mirrors.Runner{
-		Pool: m.Queries.Pool(), Logger: m.Logger, LogID: m.LogID, Assigned: m.listAssigned, Resolve: resolveTarget,
+		Pool: m.queries.Pool(), Logger: m.logger, LogID: m.logID, Assigned: m.listAssigned, Resolve: resolveMirrorTarget,
 		Subscribe: func(ctx context.Context, request eventstore.SubscribeRequest) (mirrors.Subscription, error) {
-			return m.Streams.Subscribe(ctx, request)
+			return m.streams.Subscribe(ctx, request)
 		},
 		Follow: func(ctx context.Context, from eventstore.Position) (mirrors.Log, error) {
-			reader, err := m.Queries.FollowLog(ctx, from)
+			reader, err := m.queries.FollowLog(ctx, from)
 			return logFollower{m, reader}, err
 		},
 	}
 	return runner.Run(ctx)
 }
 
-func (m *Mirrors) listAssigned(ctx context.Context) (list []mirrors.Mirror, err error) {
-	mine, err := m.Queries.MirrorsOf(ctx, m.Broker)
+func (m *mirrorHost) listAssigned(ctx context.Context) (list []mirrors.Mirror, err error) {
+	mine, err := m.queries.MirrorsOf(ctx, m.broker)
 	for _, one := range mine {
 		list = append(list, mirrors.Mirror{Name: one.Name, Stream: one.Stream, Target: one.Target, DeclaredAt: one.DeclaredAt.UTC()})
 	}
 	return list, err
 }
 
-func resolveTarget(url string) (mirrors.Address, error) {
+func resolveMirrorTarget(url string) (mirrors.Address, error) {
 	t, err := commands.ParseMirrorTarget(url)
 	address := mirrors.Address{
 		Kafka: t.Kafka, TLS: t.TLS, User: t.User, Password: os.Getenv(t.Variable), Mechanism: t.Mechanism, Hosts: t.Hosts, Name: t.Name,
@@ -80,7 +79,7 @@ func readPasswordFile(variable string) (string, error) {
 }
 
 type logFollower struct {
-	*Mirrors
+	*mirrorHost
 	reader *queries.LogReader
 }
 
@@ -89,7 +88,7 @@ func (f logFollower) Next(ctx context.Context, idle time.Duration) (events []mir
 	if f.reader.Done() {
 		waiting, cancel := context.WithTimeout(ctx, idle)
 		defer cancel()
-		settled, err := f.Head.Wait(waiting, f.reader.Settled())
+		settled, err := f.head.Wait(waiting, f.reader.Settled())
 		if err != nil {
 			return nil, f.reader.Settled() + 1, ctx.Err()
 		}
@@ -98,7 +97,7 @@ func (f logFollower) Next(ctx context.Context, idle time.Duration) (events []mir
 		}
 	}
 	err = f.reader.Next(ctx, func(e *queries.Event) {
-		event := f.Event(e)
+		event := httpapi.EventOf(e)
 		events = append(events, mirrors.Event{Position: e.Position, At: e.At, Kind: e.Kind, Channel: event.Channel, JSON: event.AppendLine(nil)})
 		next = e.Position + 1
 	})

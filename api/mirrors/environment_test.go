@@ -1,3 +1,0 @@
-package mirrors
-
-import _ "leat/migrations/testenv" // keeps the developer's own settings out of the tests
