@@ -51,7 +51,7 @@ type Config struct {
 }
 
 // Broker runs commands: [Broker.Publish], [Broker.Poll], [Broker.Ack] and the others. The embedded [Declarations]
-// add those for schedules, relays, mirrors and users.
+// add those for channels, links, schedules, relays, mirrors and users.
 //
 // It is safe for concurrent use, and copies of it share their state. Commands work as soon as New has returned.
 // Leases, delays and expiry need Run as well. The package's documentation describes the errors.

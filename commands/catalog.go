@@ -8,7 +8,6 @@ import (
 
 	"leat/commands/internal/catalog"
 	"leat/commands/internal/schedule"
-	"leat/eventstore"
 )
 
 // Declarations changes the catalog. [Broker] embeds it, and so has these methods:
@@ -151,45 +150,6 @@ const MirrorVariable = catalog.MirrorVariable
 
 // ParseMirrorTarget parses a URL such as nats://host:4222/STREAM or kafka+tls://a:9092,b:9092/topic.
 func ParseMirrorTarget(url string) (MirrorTarget, error) { return catalog.ParseMirrorTarget(url) }
-
-// DeclareChannel makes a channel, by default a standard queue, or finds it with the same settings. Settings that
-// spec.Policy leaves out have their defaults. If the channel exists with other settings, the error is channel_conflict,
-// and its Field names the first one that differs. spec.AMQP and spec.Durable are not compared.
-func (b Broker) DeclareChannel(ctx context.Context, actor string, spec ChannelSpec) (c Channel, created bool, err error) {
-	return b.Declarations.DeclareChannel(ctx, actor, spec)
-}
-
-// AlterChannel changes settings of a channel's policy. Delayed messages keep their due times, and in-flight messages
-// their lease deadlines.
-func (b Broker) AlterChannel(ctx context.Context, actor, name string, patch PolicyPatch) (Channel, error) {
-	return b.Declarations.AlterChannel(ctx, actor, name, patch)
-}
-
-// DeleteChannel deletes a channel and its links. The log keeps the channel's history. Unless force is true, it fails
-// with channel_not_empty if the channel holds messages, and with channel_in_use if a queue sends its dead letters
-// there.
-func (b Broker) DeleteChannel(ctx context.Context, actor, name string, force bool) error {
-	return b.Declarations.DeleteChannel(ctx, actor, name, force)
-}
-
-// DeclareLink makes a link, or finds it with the same settings. Two links are the same if their channels and their
-// matches are the same. If RewriteKey or Enabled differs, the error is link_conflict.
-//
-// A link that leads back to its source is refused as link_cycle. One that leads from a standard queue, or from dead
-// letters, to a FIFO queue is refused as order_lost. The error names the path. Disabled links count too.
-func (b Broker) DeclareLink(ctx context.Context, actor string, spec LinkSpec) (l Link, created bool, err error) {
-	return b.Declarations.DeclareLink(ctx, actor, spec)
-}
-
-// AlterLink enables or disables a link, or changes its RewriteKey.
-func (b Broker) AlterLink(ctx context.Context, actor string, id eventstore.LinkID, patch LinkPatch) (Link, error) {
-	return b.Declarations.AlterLink(ctx, actor, id, patch)
-}
-
-// DeleteLink deletes a link. Copies that it made stay where they are.
-func (b Broker) DeleteLink(ctx context.Context, actor string, id eventstore.LinkID) error {
-	return b.Declarations.DeleteLink(ctx, actor, id)
-}
 
 // Together runs f in one transaction, during which nobody else can declare or delete channels, links or relays. A
 // rejected change rolls back only itself, so f can decide whether to keep the others. If f returns an error, all

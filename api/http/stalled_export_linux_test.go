@@ -12,6 +12,7 @@ import (
 
 	"leat/api/internal/servertest"
 	"leat/api/server"
+	"leat/eventstore/pgsession"
 	"leat/migrations/dbtest"
 )
 
@@ -21,7 +22,7 @@ func TestExportOutlastsAStalledReader_System(t *testing.T) {
 	database := dbtest.Cluster(t, map[string]string{"fsync": "off"}).TCPURL() + "?tcp_user_timeout=5s"
 	s := site{t: t, url: servertest.Start(t, server.Config{DatabaseURL: database}).URL, client: &http.Client{Transport: &http.Transport{}}}
 	t.Cleanup(s.client.CloseIdleConnections)
-	pool, err := server.Connect(t.Context(), database)
+	pool, err := pgsession.Open(t.Context(), database)
 	require.NoError(t, err)
 	defer pool.Close()
 	const messages = 400 // of 100 KB: more than the sockets and the broker buffer

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"leat/eventstore/pgsession"
 	"leat/eventstore/supervise"
 )
 
@@ -33,7 +34,7 @@ update leat.home set cluster = 0`
 // The brokers of one copy share a mark. But a marked database may itself have been restored since, so the first broker
 // after a start of the server marks it again.
 func markCopy(ctx context.Context, config Config) error {
-	pool, err := Connect(ctx, config.DirectURL)
+	pool, err := pgsession.Open(ctx, config.DirectURL)
 	if err != nil {
 		return err
 	}

@@ -31,11 +31,6 @@ func Functions() []fs.FS {
 	return []fs.FS{eventstore.SQL, projections.SQL, commands.SQL, replication.SQL}
 }
 
-// Connect creates a pool and waits until the server responds. Its sessions have the settings of package pgsession.
-func Connect(ctx context.Context, url string) (*pgxpool.Pool, error) {
-	return pgsession.Open(ctx, url)
-}
-
 // checkDatabases validates, up front, the database settings that are not used until after the schema upgrade.
 func (c *Config) checkDatabases() error {
 	if c.Decoder != replication.PgOutput && c.Decoder != replication.Wal2JSON {
@@ -87,7 +82,7 @@ func poolConfig(ctx context.Context, config Config, gate *restoreGate) (*pgxpool
 // whether it has shut out the brokers of an earlier release.
 func upgradeSchema(ctx context.Context, config Config) (alone bool, err error) {
 	logger := config.Logger
-	pool, err := Connect(ctx, config.DirectURL)
+	pool, err := pgsession.Open(ctx, config.DirectURL)
 	if err != nil {
 		return false, err
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
+	"leat/eventstore/pgsession"
 	"leat/migrations/dbtest"
 )
 
@@ -19,7 +20,7 @@ func TestSessionsPlanAlike(t *testing.T) {
 	plain, url := dbtest.NewURL(t)
 	_, err := plain.Exec(t.Context(), fmt.Sprintf("alter database %[1]s set jit = on; alter database %[1]s set random_page_cost = 4", plain.Config().ConnConfig.Database))
 	require.NoError(t, err)
-	pool, err := Connect(t.Context(), url)
+	pool, err := pgsession.Open(t.Context(), url)
 	require.NoError(t, err)
 	defer pool.Close()
 	var settings string

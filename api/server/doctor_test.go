@@ -17,6 +17,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/pgsession"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/queries"
@@ -25,7 +26,7 @@ import (
 // examined runs the doctor's checks, treating every open transaction as old enough to report.
 func examined(t *testing.T, url string) api.Examination {
 	t.Helper()
-	pool, err := Connect(t.Context(), url)
+	pool, err := pgsession.Open(t.Context(), url)
 	require.NoError(t, err)
 	defer pool.Close()
 	store, views := eventstore.New(pool), projections.New(pool, slog.New(slog.DiscardHandler))
@@ -47,7 +48,7 @@ func TestDoctorNeedsOthers_System(t *testing.T) {
 	server := dbtest.Cluster(t, map[string]string{
 		"wal_level": "replica", "max_connections": "20", "max_wal_senders": "0", "fsync": "off", "superuser_reserved_connections": "3",
 	})
-	pool, err := Connect(t.Context(), server.URL())
+	pool, err := pgsession.Open(t.Context(), server.URL())
 	require.NoError(t, err)
 	defer pool.Close()
 	execute(t, pool, `create role clerk; select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test')`)
@@ -218,7 +219,7 @@ func TestDoctor_System(t *testing.T) {
 	server := dbtest.Cluster(t, map[string]string{"max_connections": "30", "max_prepared_transactions": "2", "autovacuum_naptime": "1h"})
 	healthy := examined(t, server.URL())
 	require.True(t, healthy.OK, "%+v", healthy)
-	pool, err := Connect(t.Context(), server.URL())
+	pool, err := pgsession.Open(t.Context(), server.URL())
 	require.NoError(t, err)
 	defer pool.Close()
 

@@ -12,13 +12,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/pgsession"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
 
 func connected(t *testing.T, url string) *pgxpool.Pool {
 	t.Helper()
-	pool, err := Connect(t.Context(), url)
+	pool, err := pgsession.Open(t.Context(), url)
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
 	return pool

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/pgsession"
 	"leat/migrations/dbtest"
 	"leat/projections"
 )
@@ -39,7 +40,7 @@ func linkFromExchange(target string) commands.Change {
 
 func catalogBroker(b *testing.B, large bool) (*commands.Broker, *pgxpool.Pool) {
 	b.Helper()
-	pool, err := Connect(b.Context(), dbtest.URL(dbtest.New(b)))
+	pool, err := pgsession.Open(b.Context(), dbtest.URL(dbtest.New(b)))
 	require.NoError(b, err)
 	b.Cleanup(pool.Close)
 	logger := slog.New(slog.DiscardHandler)

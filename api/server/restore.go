@@ -17,6 +17,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/pgsession"
 	"leat/eventstore/safefile"
 	"leat/migrations/pgserver"
 	"leat/projections"
@@ -31,7 +32,7 @@ func Restore(ctx context.Context, config Config, from archive.RestoreConfig) (re
 		return result, err
 	}
 	err = withDatabase(ctx, config, func(ctx context.Context, config Config, _ *pgserver.Server) error {
-		pool, err := Connect(ctx, config.DatabaseURL)
+		pool, err := pgsession.Open(ctx, config.DatabaseURL)
 		if err != nil {
 			return err
 		}

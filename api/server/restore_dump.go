@@ -16,6 +16,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/evidence"
+	"leat/eventstore/pgsession"
 	"leat/migrations/pgserver"
 )
 
@@ -30,7 +31,7 @@ func RestoreDump(ctx context.Context, config Config, dump string, pseudonymKey [
 		return result, err
 	}
 	err = pgserver.Restore(ctx, pgserver.Config{DataDir: config.Data, Logger: config.Logger}, dump, func(database *pgserver.Server) error {
-		pool, err := Connect(ctx, database.URL())
+		pool, err := pgsession.Open(ctx, database.URL())
 		if err != nil {
 			return err
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/commands"
+	"leat/eventstore/pgsession"
 	"leat/queries"
 )
 
@@ -39,7 +40,7 @@ func checkSameDatabase(ctx context.Context, config Config, direct *pgxpool.Pool)
 	if config.DatabaseURL == config.DirectURL {
 		return nil
 	}
-	pool, err := Connect(ctx, config.DatabaseURL)
+	pool, err := pgsession.Open(ctx, config.DatabaseURL)
 	if err != nil {
 		return err
 	}

@@ -68,7 +68,9 @@ func channelScanTargets(c *Channel) []any {
 		[]any{&c.DeclaredAt, &c.Epoch, &c.AMQP, &c.Policy.DeadLetterTo})
 }
 
-// DeclareChannel implements commands.Broker.DeclareChannel.
+// DeclareChannel makes a channel, by default a standard queue, or finds it with the same settings. Settings that
+// spec.Policy leaves out have their defaults. If the channel exists with other settings, the error is channel_conflict,
+// and its Field names the first one that differs. spec.AMQP and spec.Durable are not compared.
 func (d Declarations) DeclareChannel(ctx context.Context, actor string, spec ChannelSpec) (c Channel, created bool, err error) {
 	r, err := firstResult(d.Change(ctx, actor, DeclareChannel{spec}))
 	return r.Channel, r.Created, err
@@ -175,13 +177,16 @@ func (c DeleteChannel) encode(f *check.Faults) changeRequest {
 	return r
 }
 
-// AlterChannel implements commands.Broker.AlterChannel.
+// AlterChannel changes settings of a channel's policy. Delayed messages keep their due times, and in-flight messages
+// their lease deadlines.
 func (d Declarations) AlterChannel(ctx context.Context, actor, name string, patch policy.Patch) (c Channel, err error) {
 	r, err := firstResult(d.Change(ctx, actor, AlterChannel{Name: name, Patch: patch}))
 	return r.Channel, err
 }
 
-// DeleteChannel implements commands.Broker.DeleteChannel.
+// DeleteChannel deletes a channel and its links. The log keeps the channel's history. Unless force is true, it fails
+// with channel_not_empty if the channel holds messages, and with channel_in_use if a queue sends its dead letters
+// there.
 func (d Declarations) DeleteChannel(ctx context.Context, actor, name string, force bool) error {
 	_, err := d.Change(ctx, actor, DeleteChannel{Name: name, Force: force})
 	return err

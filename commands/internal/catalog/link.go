@@ -71,7 +71,11 @@ func linkScanTargets(l *Link) []any {
 	}
 }
 
-// DeclareLink implements commands.Broker.DeclareLink.
+// DeclareLink makes a link, or finds it with the same settings. Two links are the same if their channels and their
+// matches are the same. If RewriteKey or Enabled differs, the error is link_conflict.
+//
+// A link that leads back to its source is refused as link_cycle. One that leads from a standard queue, or from dead
+// letters, to a FIFO queue is refused as order_lost. The error names the path. Disabled links count too.
 func (d Declarations) DeclareLink(ctx context.Context, actor string, spec LinkSpec) (l Link, created bool, err error) {
 	r, err := firstResult(d.Change(ctx, actor, DeclareLink{Spec: spec}))
 	return r.Link, r.Created, err
@@ -111,7 +115,7 @@ func (c DeclareLink) encode(f *check.Faults) changeRequest {
 	}
 }
 
-// AlterLink implements commands.Broker.AlterLink.
+// AlterLink enables or disables a link, or changes its RewriteKey.
 func (d Declarations) AlterLink(ctx context.Context, actor string, id eventstore.LinkID, patch LinkPatch) (l Link, err error) {
 	r, err := firstResult(d.Change(ctx, actor, AlterLink{id, patch}))
 	return r.Link, err
@@ -150,7 +154,7 @@ func (c DeleteLink) encode(*check.Faults) changeRequest {
 	return changeRequest{"op": "delete_link", "id": c.ID}
 }
 
-// DeleteLink implements commands.Broker.DeleteLink.
+// DeleteLink deletes a link. Copies that it made stay where they are.
 func (d Declarations) DeleteLink(ctx context.Context, actor string, id eventstore.LinkID) error {
 	_, err := d.Change(ctx, actor, DeleteLink{id})
 	return err

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api/server"
+	"leat/eventstore/pgsession"
 	"leat/migrations"
 )
 
@@ -61,7 +62,7 @@ func migrateCommand(c *cli) *cobra.Command {
 				return err
 			}
 		}
-		pool, err := server.Connect(cmd.Context(), *url)
+		pool, err := pgsession.Open(cmd.Context(), *url)
 		if err != nil {
 			return err
 		}

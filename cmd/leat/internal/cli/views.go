@@ -15,6 +15,7 @@ import (
 	httpapi "leat/api/http"
 	"leat/api/server"
 	"leat/eventstore"
+	"leat/eventstore/pgsession"
 	"leat/projections"
 	"leat/queries"
 )
@@ -142,7 +143,7 @@ func (c *cli) databaseMaintainer(cmd *cobra.Command, url string) (databaseMainta
 		broker, err := c.newClient()
 		return remoteMaintainer{broker}, err
 	}
-	pool, err := server.Connect(cmd.Context(), url)
+	pool, err := pgsession.Open(cmd.Context(), url)
 	if err != nil {
 		return nil, err
 	}

@@ -20,6 +20,7 @@ import (
 
 	"leat/api"
 	"leat/api/server"
+	"leat/eventstore/pgsession"
 	"leat/migrations/pgserver"
 )
 
@@ -96,7 +97,7 @@ func (s *sandbox) createTemplate(ctx context.Context) error {
 	if err := s.createDatabase(ctx, templateDatabase, "template0"); err != nil {
 		return err
 	}
-	pool, err := server.Connect(ctx, s.databaseURL(templateDatabase))
+	pool, err := pgsession.Open(ctx, s.databaseURL(templateDatabase))
 	if err != nil {
 		return err
 	}
