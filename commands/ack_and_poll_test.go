@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // transactions counts the transactions that have appended the acks and deliveries after a position.
@@ -33,7 +34,7 @@ func (b broker) pollInBackground(acks []commands.Delivery, req commands.PollRequ
 func TestG4AckAndPollInOneTransaction(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		queue := b.declare(mode, mode, commands.PolicyPatch{})
 		b.publishTexts(mode, "a", "a1", "a2")
 		b.publishTexts(mode, "b", "b1")
@@ -43,7 +44,7 @@ func TestG4AckAndPollInOneTransaction(t *testing.T) {
 
 		result, err := b.AckAndPoll(ctx, append(receipts(first), first[0].Receipt.String(), "1:1"), request)
 		require.NoError(t, err)
-		require.Equal(t, []string{map[string]string{commands.Standard: "b1", commands.FIFO: "a2"}[mode]}, payloads(result.Deliveries))
+		require.Equal(t, []string{map[string]string{spec.Standard: "b1", spec.FIFO: "a2"}[mode]}, payloads(result.Deliveries))
 		require.Equal(t, []int{1, 1, 1}, []int{result.Acked.Settled, result.Acked.AlreadySettled, len(result.Acked.Failed)})
 		require.Equal(t, eventstore.ReceiptUnknown, result.Acked.Failed[0].Code)
 		require.Equal(t, 1, b.transactions(second[0].Receipt.Delivery))
@@ -66,7 +67,7 @@ func TestG4AckAndPollInLargeBatches(t *testing.T) {
 	b := setup(t)
 
 	// A poll that waits for another key keeps the queue's dispatcher running, as other consumers would.
-	b.declare("busy", commands.FIFO, commands.PolicyPatch{})
+	b.declare("busy", spec.FIFO, commands.PolicyPatch{})
 	b.publish("busy", benchMessages(2*keys, keys)...)
 	other := b.pollInBackground(nil, commands.PollRequest{Queue: "busy", Max: 1, RoutingKeys: []string{"other"}, Wait: time.Minute})
 	require.Eventually(t, func() bool { return b.Waiting() == 1 }, timeout, time.Millisecond)
@@ -82,7 +83,7 @@ func TestG4AckAndPollInLargeBatches(t *testing.T) {
 	_, err = other()
 	require.NoError(t, err)
 
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	for range perKey {
 		b.publish("q", benchMessages(keys, keys)...)
 	}
@@ -119,7 +120,7 @@ func TestAcksDoNotWaitWithTheirPoll(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	wait := func(policy commands.PolicyPatch, req commands.PollRequest) func() (commands.PollResult, error) {
-		b.declare(req.Queue, commands.Standard, policy)
+		b.declare(req.Queue, spec.Standard, policy)
 		b.publishTexts(req.Queue, "k", "1")
 		req.Max, req.Wait = 1, time.Minute
 		result := b.pollInBackground(b.receive(req.Queue, 1), req)
@@ -153,7 +154,7 @@ func TestAcksDoNotWaitWithTheirPoll(t *testing.T) {
 func TestInvalidPollAcksNothing(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "", "1", "2")
 	held := receipts(b.receive("q", 1))
 	_, err := b.AckAndPoll(ctx, held, commands.PollRequest{Queue: "q", Max: 1001})
@@ -169,7 +170,7 @@ func TestInvalidPollAcksNothing(t *testing.T) {
 func TestAckAndPollMeetLocks(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "", "1", "2", "3", "4")
 	request := commands.PollRequest{Queue: "q", Max: 1}
 	held := b.poll(request)
@@ -224,7 +225,7 @@ func (b broker) inClaimsOf(queue, statement string) {
 func (b broker) pollTogether(queues []string, policy commands.PolicyPatch, prepare func()) map[string]func() (commands.PollResult, error) {
 	b.t.Helper()
 	for _, queue := range queues {
-		b.declare(queue, commands.Standard, policy)
+		b.declare(queue, spec.Standard, policy)
 		b.publishTexts(queue, "k", queue)
 	}
 	prepare()

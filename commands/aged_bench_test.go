@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -21,7 +22,7 @@ func BenchmarkAgedLog(b *testing.B) {
 		_, err := x.pool.Exec(ctx, `vacuum analyze`) // do the work of autovacuum now, so that it does not run during the benchmark
 		require.NoError(b, err)
 	}
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		for _, x := range servers {
 			x.declare(mode, mode, commands.PolicyPatch{})
 		}

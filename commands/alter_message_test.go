@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -33,7 +34,7 @@ func TestAlterMessage(t *testing.T) {
 	}
 	first := func(queue string) eventstore.MessageID { return b.receive(queue, 1)[0].MessageID }
 
-	b.declare("s", commands.Standard, commands.PolicyPatch{})
+	b.declare("s", spec.Standard, commands.PolicyPatch{})
 	ids := batch("s")
 	require.Equal(t, 7, alter("s", ids[50], commands.MessagePatch{Priority: new(7)}).Priority)
 	later := time.Now().Add(time.Hour)
@@ -48,7 +49,7 @@ func TestAlterMessage(t *testing.T) {
 	b.waitStates("s", "in_flight:2 ready:98")
 	require.Equal(t, ids[0], first("s"))
 
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	ids = batch("f")
 	alter("f", ids[0], commands.MessagePatch{Delay: new(time.Hour)})
 	require.Empty(t, b.poll(commands.PollRequest{Queue: "f"}), "the key waits")
@@ -76,7 +77,7 @@ func TestCancelWhileConsumed_Long(t *testing.T) {
 	t.Parallel()
 	random := dbtest.Random(t)
 	b := setup(t)
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		b.declare(mode, mode, commands.PolicyPatch{})
 		var messages []commands.Message
 		for _, key := range numbered(300) {
@@ -132,7 +133,7 @@ func TestCancelWhileConsumed_Long(t *testing.T) {
 func TestPostponingPastTheExpiryIsRefused(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{MessageTTL: new(2 * time.Hour)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{MessageTTL: new(2 * time.Hour)})
 	id := b.publish("q", commands.Message{Payload: []byte("1")})[0]
 	for _, late := range []commands.MessagePatch{{Delay: new(3 * time.Hour)}, {DeliverAt: new(time.Now().Add(3 * time.Hour))}} {
 		_, err := b.AlterMessage(ctx, "", "q", id, late)

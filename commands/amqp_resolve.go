@@ -9,6 +9,7 @@ import (
 	"leat/commands/internal/core"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // resolveChannelNamesSQL finds the channel that holds each name: the live channel of that name, else one that refers to it as its
@@ -54,7 +55,7 @@ func (b Broker) Resolve(ctx context.Context, at rabbitmq.Address) (Declared, err
 			holders.Reserve(slices.Values([]string{d.Name}))
 			return Declared{}, err
 		}
-		holders[d.Name] = rabbitmq.Holder{VHost: vhost, Exchange: d.Kind == "exchange", Live: d.ID != 0}
+		holders[d.Name] = rabbitmq.Holder{VHost: vhost, Exchange: d.Kind == spec.Exchange, Live: d.ID != 0}
 		return d, err
 	})
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -17,9 +18,9 @@ func TestDeletionNeedsProof(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	hour := commands.PolicyPatch{DeleteAfter: new(time.Hour)}
-	b.declare("q", commands.Standard, commands.PolicyPatch{DeleteAfter: new(time.Hour), DeadLetterExpired: new(true)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{DeleteAfter: new(time.Hour), DeadLetterExpired: new(true)})
 	for _, spec := range []commands.ChannelSpec{
-		{Name: "s", Kind: commands.Stream, Policy: hour},
+		{Name: "s", Kind: spec.Stream, Policy: hour},
 		{
 			Name: "format2", Policy: commands.PolicyPatch{DeleteAfter: new(40 * time.Second)},
 			AMQP: []byte(`{"autoDelete": true, "arguments": {"x-expires": 86400000}}`),
@@ -77,7 +78,7 @@ func TestDeletionNeedsProof(t *testing.T) {
 func TestUseIsReported(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "s", Kind: commands.Stream})
+	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "s", Kind: spec.Stream})
 	require.NoError(t, err)
 	defer b.Use(ctx, "s")()
 	_, err = b.AlterChannel(ctx, "", "s", commands.PolicyPatch{DeleteAfter: new(time.Hour)})
@@ -93,7 +94,7 @@ func TestRedeliveredAfterACrash_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, nil)
 	b := wired(t, server.URL())
-	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	b.publishTexts("q", "", "1", "2", "3")
 	first := b.receive("q", 1)[0]
 	require.False(t, first.Redelivered)
@@ -117,7 +118,7 @@ func TestRedeliveredAfterACrash_System(t *testing.T) {
 func TestLostSessionIsUncertain(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	b.publishTexts("q", "", "1", "2")
 	held := settle("q", b.receive("q", 1)...)
 	exec(t, b.pool, `create function public.hang_up() returns trigger language plpgsql as

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -184,7 +185,7 @@ func TestNoClaimsForOtherKeys(t *testing.T) {
 	t.Parallel()
 	const polls = 20
 	b, counter := traced(t)
-	for queue, mode := range map[string]string{"s": commands.Standard, "f": commands.FIFO} {
+	for queue, mode := range map[string]string{"s": spec.Standard, "f": spec.FIFO} {
 		b.declare(queue, mode, commands.PolicyPatch{})
 		got := make(chan []commands.Delivery, polls)
 		for i := range polls {

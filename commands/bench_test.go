@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/migrations/pgserver"
 )
@@ -144,7 +145,7 @@ func each(workers, n int, f func(worker int)) {
 }
 
 func BenchmarkPublish(b *testing.B) {
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		for _, c := range []struct{ producers, batch int }{{1, 1}, {8, 1}, {64, 1}, {1, 100}, {2, 100}, {8, 100}, {1, 1000}} {
 			b.Run(fmt.Sprintf("%s/producers=%d/batch=%d", mode, c.producers, c.batch), func(b *testing.B) {
 				x := newBench(b)
@@ -162,7 +163,7 @@ func BenchmarkPoll(b *testing.B) {
 	for _, batch := range []int{1, 10, 100} {
 		b.Run(fmt.Sprint("batch=", batch), func(b *testing.B) {
 			x := newBench(b)
-			x.declare("q", commands.Standard, commands.PolicyPatch{})
+			x.declare("q", spec.Standard, commands.PolicyPatch{})
 			x.fill(b.N * batch)
 			x.begin(b)
 			for range b.N {
@@ -180,10 +181,10 @@ func BenchmarkPollDepth(b *testing.B) {
 		mode           string
 		messages, keys int
 	}{
-		{commands.Standard, 1000, 100},
-		{commands.Standard, 100_000, 100},
-		{commands.FIFO, 1000, 1000},
-		{commands.FIFO, 100_000, 100_000},
+		{spec.Standard, 1000, 100},
+		{spec.Standard, 100_000, 100},
+		{spec.FIFO, 1000, 1000},
+		{spec.FIFO, 100_000, 100_000},
 	} {
 		b.Run(fmt.Sprintf("%s/messages=%d/keys=%d", c.mode, c.messages, c.keys), func(b *testing.B) {
 			x := newBench(b)
@@ -210,7 +211,7 @@ func BenchmarkAck(b *testing.B) {
 	for _, batch := range []int{1, 10, 100} {
 		b.Run(fmt.Sprint("batch=", batch), func(b *testing.B) {
 			x := newBench(b)
-			x.declare("q", commands.Standard, commands.PolicyPatch{})
+			x.declare("q", spec.Standard, commands.PolicyPatch{})
 			x.fill(b.N * batch)
 			claimed := make([][]commands.Delivery, b.N)
 			for i := range claimed {
@@ -233,7 +234,7 @@ func BenchmarkManyQueues(b *testing.B) {
 			x := newBench(b)
 			queues := numbered(min(c.queues, b.N))
 			for _, queue := range queues {
-				x.declare(queue, commands.Standard, commands.PolicyPatch{})
+				x.declare(queue, spec.Standard, commands.PolicyPatch{})
 				for batch := range slices.Chunk(benchMessages(b.N/len(queues)+1, 1), 1000) {
 					x.broker.publish(queue, batch...)
 				}
@@ -260,7 +261,7 @@ func (x *bench) fill(n int) {
 
 // BenchmarkCycle publishes, polls and acks batches with several workers.
 func BenchmarkCycle(b *testing.B) {
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		for _, c := range []struct{ workers, batch int }{{1, 1}, {8, 1}, {1, 100}, {2, 100}, {8, 100}} {
 			b.Run(fmt.Sprintf("%s/workers=%d/batch=%d", mode, c.workers, c.batch), func(b *testing.B) {
 				x := newBench(b)

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -51,7 +52,7 @@ func TestACallerWhoHasLeftMayReuseItsPayload(t *testing.T) {
 			require.NoError(t, err)
 			t.Cleanup(pool.Close)
 			b := serve(t, pool, commands.Config{})
-			b.declare("q", commands.Standard, commands.PolicyPatch{})
+			b.declare("q", spec.Standard, commands.PolicyPatch{})
 
 			payload := []byte("1")
 			request := commands.PublishRequest{Channel: "q", Messages: []commands.Message{{Payload: payload}}}
@@ -71,7 +72,7 @@ func TestACallerWhoHasLeftMayReuseItsPayload(t *testing.T) {
 func TestAConsumerKeepsItsOwnKeys(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "ann", "1")
 	b.publishTexts("q", "bob", "2")
 	keys := []string{"ann"}

@@ -7,12 +7,13 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 func TestCancelInFlightIsNoFailure(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		b.declare(mode, mode, commands.PolicyPatch{MaxDeliveries: new(1)})
 		b.publishTexts(mode, "k", "1", "2", "3")
 		waiting := b.publish(mode, commands.Message{RoutingKey: "k", Payload: []byte("4")})[0]
@@ -33,7 +34,7 @@ func TestCancelInFlightIsNoFailure(t *testing.T) {
 func TestCancelInFlightOfAProbe(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{MaxDeliveries: new(1)})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{MaxDeliveries: new(1)})
 	exec(t, b.pool, `select leat_core.alter_channel('q', '{"circuit_cool_down": "1 s"}', 'test')`)
 	b.publishTexts("q", "k", "1", "2", "3")
 	b.failFor(0, "q", b.receive("q", 1)...)

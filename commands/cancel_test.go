@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 func (b broker) cancelKey(queue, key string) int {
@@ -39,7 +40,7 @@ func TestCancelByKey(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	const key = "order-4711"
-	for _, queue := range []string{commands.Standard, commands.FIFO} {
+	for _, queue := range []string{spec.Standard, spec.FIFO} {
 		b.declare(queue, queue, commands.PolicyPatch{})
 		b.publishTexts(queue, key, "in flight")
 		held := b.receive(queue, 1)
@@ -81,7 +82,7 @@ func TestCancelByKey(t *testing.T) {
 func TestConcurrentReplacementsLeaveOneMessage_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	for _, queue := range []string{commands.Standard, commands.FIFO} {
+	for _, queue := range []string{spec.Standard, spec.FIFO} {
 		b.declare(queue, queue, commands.PolicyPatch{})
 		b.execute(`select leat.publish_batch($1, '{1,2}'::text[], '{a,b}') from generate_series(1, 10)`, queue)
 		var writers errgroup.Group
@@ -107,7 +108,7 @@ func TestConcurrentReplacementsLeaveOneMessage_Long(t *testing.T) {
 func TestCancelFollowsASplitRun(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.execute(`select leat.publish_batch('q', '{1,2,3,4,5}'::text[], '{a,a,b,a,c}')`)
 	other := begin(t, b.pool, `select leat.poll('q', 1, '1 h'); select leat.cancel('q', 'b')`)
 	var (
@@ -128,7 +129,7 @@ func TestCancelFollowsASplitRun(t *testing.T) {
 func TestRetriedReplacementKeepsItsMessage(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "k", "old")
 	request := replacement("q", commands.Message{RoutingKey: "k", Payload: []byte("new"), DedupID: "d"})
 	transact := func() []int64 {
@@ -158,10 +159,10 @@ func (b broker) fill(channel string, from, to int) {
 
 func TestCancelCostsWhatItCancels_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("copies", commands.Standard, commands.PolicyPatch{})
-	b.declare("fifo", commands.FIFO, commands.PolicyPatch{})
-	b.link("q", "copies", commands.Match{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("copies", spec.Standard, commands.PolicyPatch{})
+	b.declare("fifo", spec.FIFO, commands.PolicyPatch{})
+	b.link("q", "copies", spec.Match{})
 	conn, err := b.pool.Acquire(ctx)
 	require.NoError(t, err)
 	defer conn.Release()
@@ -200,9 +201,9 @@ func TestCancelCostsWhatItCancels_Cost(t *testing.T) { // not parallel: it count
 func TestCancelFindsDistantMessages_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("source", commands.Standard, commands.PolicyPatch{})
-	b.link("source", "q", commands.Match{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("source", spec.Standard, commands.PolicyPatch{})
+	b.link("source", "q", spec.Match{})
 	b.execute(`
 		alter sequence leat.position_seq increment 3000; -- as if other publishers drew ids in between
 		select leat.publish_batch('q', '{1,2,3,4,5}'::text[], '{first,upgraded,examined,rebuilt,published}');

@@ -69,14 +69,8 @@ type ChannelSpec = catalog.ChannelSpec
 // Link sends copies of messages from one channel to another.
 type Link = catalog.Link
 
-// LinkSpec declares a link.
-type LinkSpec = catalog.LinkSpec
-
 // LinkPatch changes settings of a link. A nil field changes nothing.
 type LinkPatch = catalog.LinkPatch
-
-// Match says which messages go along a link.
-type Match = catalog.Match
 
 // ScheduleSpec declares a schedule. A schedule publishes a new message whenever it is due, exactly once.
 type ScheduleSpec = catalog.ScheduleSpec
@@ -98,49 +92,8 @@ type UserSpec = catalog.UserSpec
 // UserPatch changes a user. nil keeps a value.
 type UserPatch = catalog.UserPatch
 
-// Permission gives rights on all channels whose name matches a pattern.
-type Permission = catalog.Permission
-
 // TokenSpec describes a new token.
 type TokenSpec = catalog.TokenSpec
-
-// Kinds of channels, modes of queues and types of exchanges.
-const (
-	Queue    = catalog.Queue
-	Stream   = catalog.Stream
-	Exchange = catalog.Exchange
-	Standard = catalog.Standard
-	FIFO     = catalog.FIFO
-	Direct   = catalog.Direct
-	Fanout   = catalog.Fanout
-	Topic    = catalog.Topic
-	Headers  = catalog.Headers
-)
-
-// Match types of links, and modes of MatchHeaders.
-const (
-	MatchAll       = catalog.MatchAll
-	MatchExact     = catalog.MatchExact
-	MatchTopic     = catalog.MatchTopic
-	MatchHeaders   = catalog.MatchHeaders
-	MatchUnmatched = catalog.MatchUnmatched
-	AllHeaders     = catalog.AllHeaders
-	AnyHeader      = catalog.AnyHeader
-)
-
-// Roles of users, and rights of permissions.
-const (
-	RoleAdmin       = catalog.RoleAdmin
-	RoleOperator    = catalog.RoleOperator
-	RoleAuditor     = catalog.RoleAuditor
-	RoleApplication = catalog.RoleApplication
-	RightConfigure  = catalog.RightConfigure
-	RightPublish    = catalog.RightPublish
-	RightConsume    = catalog.RightConsume
-	RightRecover    = catalog.RightRecover
-	RightRead       = catalog.RightRead
-	RightCancel     = catalog.RightCancel
-)
 
 // RelayEvery is the default time between two reads of a relay's table.
 const RelayEvery = catalog.RelayEvery

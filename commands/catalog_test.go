@@ -8,15 +8,16 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 func TestChangeIsAllOrNothing(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	old := b.declare("q", commands.Standard, commands.PolicyPatch{})
+	old := b.declare("q", spec.Standard, commands.PolicyPatch{})
 	results, err := b.Change(ctx, "ann", commands.DeleteChannel{Name: "q"},
 		commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "q"}}, commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "r"}},
-		commands.DeclareLink{Spec: commands.LinkSpec{Source: "q", Target: "r"}},
+		commands.DeclareLink{Spec: spec.LinkSpec{Source: "q", Target: "r"}},
 		commands.AlterChannel{Name: "q", Patch: commands.PolicyPatch{DeadLetterTo: new("r")}})
 	require.NoError(t, err)
 	require.Equal(t, "r", results[4].Channel.Policy.DeadLetterTo)
@@ -32,8 +33,8 @@ func TestChangeIsAllOrNothing(t *testing.T) {
 			commands.AlterChannel{Name: "q", If: stale},
 			commands.RequireChannel{Name: "q", If: stale},
 			commands.RequireChannel{Name: "\x00"},
-			commands.DeclareLink{Spec: commands.LinkSpec{Source: "q", Target: "r"}, SourceID: old.ID},
-			commands.DeclareLink{Spec: commands.LinkSpec{Source: "new", Target: "q"}, TargetID: old.ID},
+			commands.DeclareLink{Spec: spec.LinkSpec{Source: "q", Target: "r"}, SourceID: old.ID},
+			commands.DeclareLink{Spec: spec.LinkSpec{Source: "new", Target: "q"}, TargetID: old.ID},
 		},
 		eventstore.ChannelNotEmpty: {commands.DeleteChannel{Name: "q", Force: true, If: commands.Precondition{Empty: true}}},
 		eventstore.ChannelInUse: {

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // BenchmarkCauses measures the cost of CausedBy. It publishes, delivers and acks three kinds of messages in turn:
@@ -20,8 +21,8 @@ func BenchmarkCauses(b *testing.B) {
 	for _, batch := range []int{1, 100} {
 		b.Run(fmt.Sprint("batch=", batch), func(b *testing.B) {
 			x := newBench(b)
-			x.declare("in", commands.Standard, commands.PolicyPatch{})
-			x.declare("q", commands.Standard, commands.PolicyPatch{})
+			x.declare("in", spec.Standard, commands.PolicyPatch{})
+			x.declare("q", spec.Standard, commands.PolicyPatch{})
 			plain, caused := benchMessages(batch, 1), benchMessages(batch, 1)
 			for i, id := range x.broker.publish("in", plain...) {
 				caused[i].CausedBy = []eventstore.MessageID{id}

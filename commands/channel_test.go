@@ -10,6 +10,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // A service declares its queues at each start. This must still work after an operator has
@@ -24,7 +25,7 @@ func TestDeclareAgain(t *testing.T) {
 		return channel, err
 	}
 	minute := time.Minute
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	_, err := b.AlterChannel(ctx, "", "q", commands.PolicyPatch{Lease: &minute})
 	require.NoError(t, err)
 
@@ -38,16 +39,16 @@ func TestDeclareAgain(t *testing.T) {
 	_, err = again(commands.ChannelSpec{Policy: commands.PolicyPatch{Lease: &hour}})
 	require.Equal(t, eventstore.ChannelConflict, refusal(t, err).Code)
 	require.Equal(t, "lease", refusal(t, err).Field)
-	_, err = again(commands.ChannelSpec{Mode: commands.FIFO})
+	_, err = again(commands.ChannelSpec{Mode: spec.FIFO})
 	require.Equal(t, "mode", refusal(t, err).Field)
 }
 
 func TestExchanges(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	e := b.exchange("e", commands.Topic)
-	require.Equal(t, commands.Exchange, e.Kind)
-	require.Equal(t, commands.Topic, e.Type)
+	e := b.exchange("e", spec.Topic)
+	require.Equal(t, spec.Exchange, e.Kind)
+	require.Equal(t, spec.Topic, e.Type)
 	require.Empty(t, e.Mode)
 	require.Equal(t, []string{`{"kind": "exchange", "mode": "topic", "name": "e", "audited": false, "expected_alerts": []}`}, texts(t, b.pool, `
 		select (e.data - '{version,id,declared_at,dedup_window,producers,publish_rate}'::text[])::text from leat.events e where e.kind = 'channel.declared'`))
@@ -55,20 +56,20 @@ func TestExchanges(t *testing.T) {
 	minute := time.Minute
 	for field, spec := range map[string]commands.ChannelSpec{
 		"kind":  {Kind: "topic"},
-		"type":  {Kind: commands.Exchange, Type: "regex"},
-		"mode":  {Kind: commands.Exchange, Type: commands.Topic, Mode: commands.FIFO},
-		"lease": {Kind: commands.Exchange, Type: commands.Topic, Policy: commands.PolicyPatch{Lease: &minute}},
+		"type":  {Kind: spec.Exchange, Type: "regex"},
+		"mode":  {Kind: spec.Exchange, Type: spec.Topic, Mode: spec.FIFO},
+		"lease": {Kind: spec.Exchange, Type: spec.Topic, Policy: commands.PolicyPatch{Lease: &minute}},
 	} {
 		spec.Name = "x"
 		_, _, err := b.DeclareChannel(ctx, "", spec)
 		require.Equal(t, eventstore.InvalidField, refusal(t, err).Code)
 		require.Equal(t, field, refusal(t, err).Field)
 	}
-	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "x", Type: commands.Topic})
+	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "x", Type: spec.Topic})
 	require.Equal(t, "type", refusal(t, err).Field, "of a queue")
 	for field, spec := range map[string]commands.ChannelSpec{
 		"kind": {},
-		"type": {Kind: commands.Exchange, Type: commands.Direct},
+		"type": {Kind: spec.Exchange, Type: spec.Direct},
 	} {
 		spec.Name = "e"
 		_, _, err := b.DeclareChannel(ctx, "", spec)
@@ -91,14 +92,14 @@ func TestExchanges(t *testing.T) {
 func TestFailurePolicy(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("dead", commands.Fanout)
+	b.exchange("dead", spec.Fanout)
 	hour, dead, none := time.Hour, "dead", ""
 	circuit := commands.CircuitPatch{Enabled: new(false), CoolDown: &hour, Threshold: new(3)}
-	q := b.declare("q", commands.FIFO, commands.PolicyPatch{DeadLetterTo: &dead, DeadLetterRetention: &hour, Circuit: circuit})
+	q := b.declare("q", spec.FIFO, commands.PolicyPatch{DeadLetterTo: &dead, DeadLetterRetention: &hour, Circuit: circuit})
 	require.Equal(t, "dead", q.Policy.DeadLetterTo)
 	require.Equal(t, hour, q.Policy.DeadLetterRetention)
 	require.Equal(t, commands.Circuit{CoolDown: hour, Threshold: 3}, q.Policy.Circuit)
-	same, created, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "q", Mode: commands.FIFO, Policy: q.Policy.Patch()})
+	same, created, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "q", Mode: spec.FIFO, Policy: q.Policy.Patch()})
 	require.NoError(t, err)
 	require.False(t, created)
 	require.Equal(t, q, same)
@@ -109,7 +110,7 @@ func TestFailurePolicy(t *testing.T) {
 		"circuit.threshold":   {Circuit: commands.CircuitPatch{Threshold: new(1)}},
 		"circuit.coolDown":    {Circuit: commands.CircuitPatch{CoolDown: new(time.Minute)}},
 	} {
-		_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "q", Mode: commands.FIFO, Policy: patch})
+		_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "q", Mode: spec.FIFO, Policy: patch})
 		require.Equal(t, eventstore.ChannelConflict, refusal(t, err).Code, field)
 		require.Equal(t, field, refusal(t, err).Field)
 	}
@@ -127,7 +128,7 @@ func TestFailurePolicy(t *testing.T) {
 	require.Equal(t, "deadLetterTo", refusal(t, err).Field)
 
 	// A standard queue has no circuits.
-	s := b.declare("s", commands.Standard, commands.PolicyPatch{})
+	s := b.declare("s", spec.Standard, commands.PolicyPatch{})
 	require.Zero(t, s.Policy.Circuit)
 	require.Equal(t, commands.PolicyPatch{}.Circuit, s.Policy.Patch().Circuit)
 	_, _, err = b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "t", Policy: commands.PolicyPatch{Circuit: circuit}})
@@ -152,16 +153,16 @@ func TestFailurePolicy(t *testing.T) {
 func TestAlterEveryField(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("dead", commands.Fanout)
+	b.exchange("dead", spec.Fanout)
 	policies := map[string]commands.Policy{
-		commands.FIFO: {
+		spec.FIFO: {
 			Lease: time.Hour, ProcessingTimeout: 2 * time.Hour, MaxDeliveries: 9, Retry: commands.Retry{Strategy: "fixed", BaseDelay: time.Minute, MaxDelay: time.Hour, Jitter: 0.7},
 			NonRetryable: []string{"bad"}, DeadLetterExpired: true, DedupWindow: time.Hour, DeadLetterTo: "dead", DeadLetterRetention: time.Hour,
 			Circuit: commands.Circuit{Enabled: true, CoolDown: time.Hour, Threshold: 7, SkipExpired: true}, Audited: true, Paused: "repair",
 			Limit: commands.Limit{Messages: 9, Bytes: 99, Overflow: commands.Reject}, Producers: []string{"shop"}, PublishRate: 0.5, DeliveryRate: 5,
 			DeadLetterKey: "died", MessageTTL: time.Hour, DeleteAfter: time.Hour,
 		},
-		commands.Standard: {
+		spec.Standard: {
 			Lease: time.Minute, MaxDeliveries: 8, Retry: commands.Retry{Strategy: "fixed", BaseDelay: time.Minute, MaxDelay: time.Hour, Jitter: 0.6},
 			NonRetryable: []string{}, DedupWindow: time.Minute, PriorityAgeing: time.Hour, DeadLetterRetention: time.Minute,
 			Limit: commands.Limit{Overflow: commands.DropOldest}, Producers: []string{}, KeyConcurrency: 3,
@@ -179,13 +180,13 @@ func TestAlterEveryField(t *testing.T) {
 		setFields(reflect.ValueOf(policy), "", covered)
 	}
 	stream := commands.Policy{Versioned: true, DedupWindow: time.Hour, Retention: commands.Retention{Age: time.Hour, Bytes: 7, Messages: 8}}
-	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "s", Kind: commands.Stream})
+	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "s", Kind: spec.Stream})
 	require.NoError(t, err)
 	_, err = b.AlterChannel(ctx, "", "s", commands.PolicyPatch{DedupWindow: &stream.DedupWindow, Versioned: &stream.Versioned, Retention: commands.RetentionPatch{
 		Age: &stream.Retention.Age, Bytes: &stream.Retention.Bytes, Messages: &stream.Retention.Messages,
 	}})
 	require.NoError(t, err)
-	stored, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "s", Kind: commands.Stream})
+	stored, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "s", Kind: spec.Stream})
 	require.NoError(t, err)
 	require.True(t, stored.Policy.Versioned)
 	require.Equal(t, stream.Retention, stored.Policy.Retention)
@@ -202,7 +203,7 @@ func TestDeclaredByAMQP(t *testing.T) {
 	b := setup(t)
 	amqp := json.RawMessage(`{"durable": true}`)
 	for _, spec := range []commands.ChannelSpec{
-		{Name: "q", AMQP: amqp}, {Name: "e", Kind: commands.Exchange, Type: commands.Fanout, AMQP: amqp}, {Name: "s", Kind: commands.Stream, AMQP: amqp},
+		{Name: "q", AMQP: amqp}, {Name: "e", Kind: spec.Exchange, Type: spec.Fanout, AMQP: amqp}, {Name: "s", Kind: spec.Stream, AMQP: amqp},
 	} {
 		first, _, err := b.DeclareChannel(ctx, "", spec)
 		require.NoError(t, err)
@@ -215,7 +216,7 @@ func TestDeclaredByAMQP(t *testing.T) {
 		require.False(t, created)
 		require.JSONEq(t, string(amqp), string(again.AMQP))
 	}
-	require.Nil(t, b.declare("other", commands.Standard, commands.PolicyPatch{}).AMQP)
+	require.Nil(t, b.declare("other", spec.Standard, commands.PolicyPatch{}).AMQP)
 	require.Equal(t, []string{"6 1"}, texts(t, b.pool, `
 		select concat_ws(' ', count(data -> 'amqp' -> 'durable'), count(*) filter (where not data ? 'amqp')) from leat.events where kind in ('channel.declared', 'channel.altered')`))
 }
@@ -237,12 +238,12 @@ func setFields(policy reflect.Value, path string, set map[string]bool) {
 func TestDeleteChannel(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	first := b.exchange("e", commands.Topic)
-	b.exchange("up", commands.Fanout)
-	b.declare("t", commands.Standard, commands.PolicyPatch{})
-	b.link("up", "e", commands.Match{})
+	first := b.exchange("e", spec.Topic)
+	b.exchange("up", spec.Fanout)
+	b.declare("t", spec.Standard, commands.PolicyPatch{})
+	b.link("up", "e", spec.Match{})
 	for _, q := range []string{"q", "r"} {
-		b.declare(q, commands.Standard, commands.PolicyPatch{DeadLetterTo: new("e")})
+		b.declare(q, spec.Standard, commands.PolicyPatch{DeadLetterTo: new("e")})
 		b.link("e", "t", topic("a."+q))
 	}
 	_, err := b.pool.Exec(ctx, `insert into leat.circuits (channel_id, routing_key, state, changed_at) values ($1, 'k', 'open', now())`, first.ID)
@@ -260,7 +261,7 @@ func TestDeleteChannel(t *testing.T) {
 		select concat_ws(' ', (select count(*) from leat.links), (select count(*) from leat.circuits),
 			(select count(*) from leat.channels where (linked or dead_letter_to is not null) and deleted_at is null))`))
 
-	second := b.exchange("e", commands.Topic)
+	second := b.exchange("e", spec.Topic)
 	require.NotEqual(t, first.Epoch, second.Epoch)
 	require.NotEqual(t, first.ID, second.ID)
 	b.link("e", "t", topic("#"))
@@ -273,11 +274,11 @@ func TestDeleteChannel(t *testing.T) {
 func TestDeleteTargetWhilePublishing(t *testing.T) {
 	t.Parallel()
 	b := setupOwn(t)
-	b.declare("s", commands.Standard, commands.PolicyPatch{})
-	b.exchange("e", commands.Fanout)
-	b.declare("t", commands.Standard, commands.PolicyPatch{})
-	b.link("s", "e", commands.Match{})
-	b.link("e", "t", commands.Match{})
+	b.declare("s", spec.Standard, commands.PolicyPatch{})
+	b.exchange("e", spec.Fanout)
+	b.declare("t", spec.Standard, commands.PolicyPatch{})
+	b.link("s", "e", spec.Match{})
+	b.link("e", "t", spec.Match{})
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
 	_, err = b.PublishTx(ctx, tx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{{Payload: []byte("1")}}})

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // A routing key with a million waiting messages is dead-lettered in one statement over its runs,
@@ -15,7 +16,7 @@ func BenchmarkG5MillionOfAKey(b *testing.B) {
 	for name, gap := range map[string]int{"neighbours": 1, "apart": 2} {
 		b.Run(name, func(b *testing.B) {
 			x := newBench(b)
-			x.declare("f", commands.FIFO, commands.PolicyPatch{})
+			x.declare("f", spec.FIFO, commands.PolicyPatch{})
 			for range b.N {
 				x.fillKey(b, 1_000_000, gap)
 				first := x.receive("f", 1)

@@ -9,6 +9,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // A close resumes its key, and its result says what has become of each dead letter.
@@ -116,7 +117,7 @@ func TestCloseCircuitsInPages(t *testing.T) {
 func TestCloseCircuitsPassesABusyKey_Long(t *testing.T) {
 	t.Parallel()
 	b := setupOwn(t) // a borrowed database has a lock timeout of a minute
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	exec(t, b.pool, `select leat.open_circuit('f', 'a'), leat.open_circuit('f', 'b')`)
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)

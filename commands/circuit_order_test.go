@@ -9,13 +9,14 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // orders makes a broker with a FIFO queue f, whose cool-downs end only by coolDown. policy has further settings.
 func orders(t *testing.T, policy string) broker {
 	t.Helper()
 	b := circuits(t, time.Hour, 1)
-	b.declare("failed", commands.Standard, commands.PolicyPatch{})
+	b.declare("failed", spec.Standard, commands.PolicyPatch{})
 	exec(t, b.pool, `select leat_core.alter_channel('f', '{"non_retryable": ["invalid"], "base_delay": "0 s"}' || $1::jsonb, 'test')`, policy)
 	return b
 }

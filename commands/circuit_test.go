@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -19,7 +20,7 @@ import (
 func circuits(t *testing.T, coolDown time.Duration, threshold int) broker {
 	t.Helper()
 	b := setup(t)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{Circuit: commands.CircuitPatch{CoolDown: &coolDown, Threshold: &threshold}})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{Circuit: commands.CircuitPatch{CoolDown: &coolDown, Threshold: &threshold}})
 	return b
 }
 
@@ -98,7 +99,7 @@ func (b broker) drain(queue, key string, n int) (order []string) {
 func TestG5OpensInTheSameTransaction(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, 0, 1)
-	b.declare("other", commands.FIFO, commands.PolicyPatch{})
+	b.declare("other", spec.FIFO, commands.PolicyPatch{})
 	b.publishTexts("f", "k", "1", "2", "3")
 	b.publishTexts("f", "good", "g")
 	b.publishTexts("other", "k", "o")
@@ -161,7 +162,7 @@ func TestG5ClosedByHand(t *testing.T) {
 func TestCircuitsProbeByDefault(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	q := b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	q := b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	require.Equal(t, 5*time.Minute, q.Policy.Circuit.CoolDown)
 	b.publishTexts("f", "k", "1")
 	b.reject(b.take("f", "k"))
@@ -267,7 +268,7 @@ func TestG5ProbeGone(t *testing.T) {
 func TestG1G5DeadLettersInOtherHands(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, 50*time.Millisecond, 1)
-	b.declare("to", commands.Standard, commands.PolicyPatch{})
+	b.declare("to", spec.Standard, commands.PolicyPatch{})
 	var ids []eventstore.MessageID
 	for _, payload := range numbered(9) {
 		ids = append(ids, b.publish("f", keyed("k", payload)...)...)
@@ -417,7 +418,7 @@ func TestG5InFlightWhenItOpens(t *testing.T) {
 func TestG5OpenPublishWhileItOpens_Long(t *testing.T) {
 	t.Parallel()
 	b := setupOwn(t)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{Circuit: commands.CircuitPatch{CoolDown: new(time.Duration(0)), Threshold: new(1)}})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{Circuit: commands.CircuitPatch{CoolDown: new(time.Duration(0)), Threshold: new(1)}})
 	b.publishTexts("f", "k", "1")
 	for _, commit := range []bool{true, false} {
 		publishing, err := b.pool.Begin(ctx)
@@ -544,7 +545,7 @@ func TestG5OpenedByHand(t *testing.T) {
 	require.Empty(t, texts(t, b.pool, `select l::text from leat.lanes l where l.state <> 3`))
 	b.verify()
 
-	b.declare("s", commands.Standard, commands.PolicyPatch{})
+	b.declare("s", spec.Standard, commands.PolicyPatch{})
 	for _, bad := range []struct {
 		req   commands.CircuitRequest
 		code  eventstore.Code
@@ -566,7 +567,7 @@ func TestG5OpenedByHand(t *testing.T) {
 func TestG5Off(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{Circuit: noCircuit})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{Circuit: noCircuit})
 	b.publishTexts("f", "k", "1", "2")
 	b.reject(b.take("f", "k"))
 	require.Equal(t, []string{"2"}, b.drain("f", "k", 1))

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // Only the clock of the database counts. The clock of this broker, which synctest provides,
@@ -18,7 +19,7 @@ import (
 func TestShiftedClock(t *testing.T) {
 	t.Parallel()
 	outside := setup(t)
-	outside.declareAny("q", commands.Standard)
+	outside.declareAny("q", spec.Standard)
 	config := outside.pool.Config()
 	synctest.Test(t, func(t *testing.T) {
 		require.Equal(t, 2000, time.Now().UTC().Year())

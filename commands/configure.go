@@ -69,11 +69,5 @@ func ScheduleSpecOf(name string, s spec.ScheduleSpec) (ScheduleSpec, error) {
 	return configure.ScheduleSpec(name, s)
 }
 
-// LinkSpecOf converts the JSON form of a link.
-func LinkSpecOf(s spec.LinkSpec) LinkSpec { return configure.LinkSpec(s) }
-
-// PermissionsOf converts the JSON form of permissions.
-func PermissionsOf(list []spec.Permission) []Permission { return configure.Permissions(list) }
-
 // InPolicy rewrites the policy field names in an error as JSON paths, such as policy.lease.
 func InPolicy(err error) error { return configure.InPolicy(err) }

@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // consume begins to consume until the end of the test.
@@ -43,8 +44,8 @@ func nothing(t testing.TB, c *commands.Consumer) {
 func TestG8BadConsumers(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "e", Kind: commands.Exchange, Type: commands.Fanout})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "e", Kind: spec.Exchange, Type: spec.Fanout})
 	require.NoError(t, err)
 	for field, req := range map[string]commands.ConsumeRequest{
 		"prefetch":    {Queue: "q"},
@@ -76,7 +77,7 @@ func TestG8BadConsumers(t *testing.T) {
 func TestPrefetchIsNeverExceeded(t *testing.T) {
 	t.Parallel()
 	periodic(t)
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
@@ -104,7 +105,7 @@ func TestPrefetchIsNeverExceeded(t *testing.T) {
 func TestConsumerSettles(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 2})
 	b.publishTexts("q", "", numbered(5)...)
 	got := next(t, c)
@@ -149,10 +150,10 @@ func TestOnlyIdleConsumersLinger(t *testing.T) {
 		lease    time.Duration
 		lingers  bool
 	}{
-		"idle":  {commands.Standard, 3, 2 * time.Hour, true},
-		"full":  {commands.Standard, 1, 2 * time.Hour, false},
-		"fifo":  {commands.FIFO, 3, 2 * time.Hour, false},
-		"short": {commands.Standard, 3, time.Hour / 2, false},
+		"idle":  {spec.Standard, 3, 2 * time.Hour, true},
+		"full":  {spec.Standard, 1, 2 * time.Hour, false},
+		"fifo":  {spec.FIFO, 3, 2 * time.Hour, false},
+		"short": {spec.Standard, 3, time.Hour / 2, false},
 	} {
 		b.declare(queue, test.mode, commands.PolicyPatch{})
 		c := b.consume(commands.ConsumeRequest{Queue: queue, Prefetch: test.prefetch, Lease: test.lease})
@@ -189,7 +190,7 @@ func TestOnlyIdleConsumersLinger(t *testing.T) {
 func TestConsumerDoesNotStarve(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{MaxDeliveries: new(1)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{MaxDeliveries: new(1)})
 	b.publishTexts("q", "", numbered(4)...)
 	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 2, Lease: 300 * time.Millisecond})
 	require.Equal(t, 300*time.Millisecond, c.Lease())
@@ -218,7 +219,7 @@ func TestConsumerExtends(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "", numbered(2)...)
 	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1, Lease: brief})
 	got := next(t, c)
@@ -245,7 +246,7 @@ func TestConsumerExtends(t *testing.T) {
 func TestCloseReleases(t *testing.T) {
 	t.Parallel()
 	periodic(t)
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
@@ -278,7 +279,7 @@ func TestConsumersComeAndGo(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	for i := range 60 {
 		c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1 + i%5})
 		gone, cancel := context.WithTimeout(ctx, time.Duration(i%20)*200*time.Microsecond)
@@ -301,11 +302,11 @@ func TestConsumersComeAndGo(t *testing.T) {
 func TestConsumerOfDeletedQueue(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 10})
 	nothing(t, c)
 	require.NoError(t, b.DeleteChannel(ctx, "", "q", true))
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	_, err := c.Next(ctx, timeout)
 	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
 	c.Close()
@@ -318,7 +319,7 @@ func TestConsumerOutlastsLostViews(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 10})
 	nothing(t, c)
 	exec(t, b.pool, `select leat_core.lose_views()`)
@@ -337,7 +338,7 @@ func TestConsumerOutlastsLostViews(t *testing.T) {
 func TestStopReleasesConsumers(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	b.publishTexts("q", "", numbered(50)...)
 	for range 5 {
 		c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 10})
@@ -361,7 +362,7 @@ func TestConsumersOfTwoBrokers(t *testing.T) {
 	t.Parallel()
 	a := setup(t)
 	b := serve(t, a.pool, commands.Config{})
-	a.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	a.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	a.publishTexts("q", "", numbered(10)...)
 	first := a.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 10})
 	require.Len(t, next(t, first), 10)

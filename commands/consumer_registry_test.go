@@ -16,6 +16,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -70,9 +71,9 @@ func TestDeleteAfter(t *testing.T) {
 	b := listed(t, dbtest.Borrow(t))
 	hour := commands.PolicyPatch{DeleteAfter: new(time.Hour)}
 	for _, name := range []string{"consumed", "declared", "orphan", "polled", "polled-in-sql", "touched", "unused"} {
-		b.declare(name, commands.Standard, hour)
+		b.declare(name, spec.Standard, hour)
 	}
-	b.declare("altered", commands.Standard, commands.PolicyPatch{})
+	b.declare("altered", spec.Standard, commands.PolicyPatch{})
 	for name, amqp := range map[string]string{"auto": `{"autoDelete": true}`, "auto-expires": `{"autoDelete": true, "arguments": {"x-expires": 1}}`} {
 		_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: name, Policy: hour, AMQP: []byte(amqp)})
 		require.NoError(t, err)
@@ -137,7 +138,7 @@ func TestExclusiveConsumer(t *testing.T) {
 	t.Parallel()
 	a := listed(t, dbtest.Borrow(t))
 	b := listed(t, a.pool)
-	a.declare("q", commands.Standard, commands.PolicyPatch{})
+	a.declare("q", spec.Standard, commands.PolicyPatch{})
 	shared := commands.ConsumeRequest{Queue: "q", Prefetch: 1}
 	alone := shared
 	alone.Exclusive = true
@@ -187,7 +188,7 @@ func TestSingleConsumers(t *testing.T) {
 	t.Parallel()
 	a := listed(t, dbtest.Borrow(t))
 	b := listed(t, a.pool)
-	a.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	a.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	var line []*commands.Consumer
 	for _, at := range []broker{a, a, b, a, b, b} {
 		line = append(line, at.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1, Single: true}))
@@ -211,7 +212,7 @@ func TestSingleConsumers(t *testing.T) {
 func TestConsumerPriorities(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour), Paused: new("until all consumers wait")})
+	b.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour), Paused: new("until all consumers wait")})
 	b.publishTexts("q", "", numbered(6)...)
 	got := make([][]string, 3)
 	var waiting sync.WaitGroup
@@ -238,7 +239,7 @@ func TestConsumerPriorities(t *testing.T) {
 func TestLargePrefetch(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	for range 3 {
 		b.publishTexts("q", "", numbered(1000)...)
 	}
@@ -286,7 +287,7 @@ func TestTemporaryQueues(t *testing.T) {
 			})
 			require.Equal(t, []string{"channels INSERT on"}, commits(), amqp)
 			change(func(d commands.Declarations) (err error) {
-				link, _, err = d.DeclareLink(ctx, "", commands.LinkSpec{Source: "source", Target: "q"})
+				link, _, err = d.DeclareLink(ctx, "", spec.LinkSpec{Source: "source", Target: "q"})
 				return err
 			})
 			require.Equal(t, []string{"links INSERT on", "channels UPDATE on"}, commits(), amqp)
@@ -303,7 +304,7 @@ func TestOrphans(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	me := serve(t, b.pool, commands.Config{Notifier: eventstore.NewNotifier(eventstore.NotifierConfig{Broker: "me"})})
-	b.declare("durable", commands.Standard, commands.PolicyPatch{})
+	b.declare("durable", spec.Standard, commands.PolicyPatch{})
 	for _, owner := range []string{"me", "other", "dead"} {
 		_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: owner, AMQP: fmt.Appendf(nil, `{"owner":%q}`, owner)})
 		require.NoError(t, err)

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // A queue may name a channel for its dead letters. Copies go there, with headers that say
@@ -16,8 +17,8 @@ import (
 func TestDeadLetterToAQueue(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("dead", commands.Standard, commands.PolicyPatch{})
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("dead", spec.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	_, err := b.pool.Exec(ctx, `update leat.channels set dead_letter_to = (select id from leat.channels where name = 'dead') where name = 'q'`)
 	require.NoError(t, err)
 	b.publish("q", commands.Message{RoutingKey: "k", Payload: []byte("1"), Headers: json.RawMessage(`{"a":1}`), Priority: 3, TTL: 3600e9})
@@ -64,8 +65,8 @@ func deathsOf(t *testing.T, d commands.Delivery) []string {
 func TestRetryByACircle_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("work", commands.Standard, commands.PolicyPatch{DeadLetterKeep: new(false), DeadLetterKey: new("later")})
-	b.declare("wait", commands.Standard, commands.PolicyPatch{
+	b.declare("work", spec.Standard, commands.PolicyPatch{DeadLetterKeep: new(false), DeadLetterKey: new("later")})
+	b.declare("wait", spec.Standard, commands.PolicyPatch{
 		DeadLetterTo: new("work"), DeadLetterKeep: new(false), DeadLetterExpired: new(true), MessageTTL: new(time.Millisecond),
 	})
 	_, err := b.AlterChannel(ctx, "", "work", commands.PolicyPatch{DeadLetterTo: new("wait")})
@@ -96,7 +97,7 @@ func TestDeadLettersInACircle(t *testing.T) {
 	periodic(t)
 	b := setup(t)
 	for _, queue := range []string{"a", "b", "alone"} {
-		b.declare(queue, commands.Standard, commands.PolicyPatch{
+		b.declare(queue, spec.Standard, commands.PolicyPatch{
 			DeadLetterKeep: new(false), DeadLetterExpired: new(true), MessageTTL: new(time.Millisecond),
 		})
 	}
@@ -117,10 +118,10 @@ func TestDeadLettersInACircle(t *testing.T) {
 func TestDeadLetterWithoutARoute(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("x", commands.Direct)
-	b.declare("dead", commands.Standard, commands.PolicyPatch{})
-	b.link("x", "dead", commands.Match{Pattern: new("k")})
-	b.declare("q", commands.Standard, commands.PolicyPatch{DeadLetterTo: new("x"), DeadLetterKeep: new(false)})
+	b.exchange("x", spec.Direct)
+	b.declare("dead", spec.Standard, commands.PolicyPatch{})
+	b.link("x", "dead", spec.Match{Pattern: new("k")})
+	b.declare("q", spec.Standard, commands.PolicyPatch{DeadLetterTo: new("x"), DeadLetterKeep: new(false)})
 	b.publish("q", commands.Message{RoutingKey: "k"}, commands.Message{RoutingKey: "other"}, commands.Message{RoutingKey: "k"})
 	_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("q", b.receive("q", 3)...), Action: commands.DeadLetterAction})
 	require.NoError(t, err)
@@ -134,7 +135,7 @@ func TestDeadLetterWithoutARoute(t *testing.T) {
 func TestG5PublishIntoAnOpenCircuit(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	exec(t, b.pool, `select leat.open_circuit('f', 'k')`)
 	res, err := b.Publish(ctx, commands.PublishRequest{Channel: "f", Messages: []commands.Message{
 		{RoutingKey: "k"}, {RoutingKey: "other"}, {RoutingKey: "k"},
@@ -295,11 +296,11 @@ func TestG5CopiesIntoAnOpenCircuit(t *testing.T) {
 func TestDuplicateHasTheFirstAnswer(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("all", commands.Fanout)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
-	b.declare("s", commands.Standard, commands.PolicyPatch{})
-	b.link("all", "f", commands.Match{})
-	b.link("all", "s", commands.Match{})
+	b.exchange("all", spec.Fanout)
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
+	b.declare("s", spec.Standard, commands.PolicyPatch{})
+	b.link("all", "f", spec.Match{})
+	b.link("all", "s", spec.Match{})
 	_, err := b.OpenCircuit(ctx, commands.CircuitRequest{Queue: "f", RoutingKey: "shut"})
 	require.NoError(t, err)
 	publish := func(channel string) []commands.Published {
@@ -327,10 +328,10 @@ func TestDuplicateHasTheFirstAnswer(t *testing.T) {
 func TestDeleteALinkBehindAPublish(t *testing.T) {
 	t.Parallel()
 	b := setupOwn(t)
-	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: commands.Exchange, Type: commands.Fanout})
+	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: spec.Exchange, Type: spec.Fanout})
 	require.NoError(t, err)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
-	_, _, err = b.DeclareLink(ctx, "test", commands.LinkSpec{Source: "x", Target: "q"})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
+	_, _, err = b.DeclareLink(ctx, "test", spec.LinkSpec{Source: "x", Target: "q"})
 	require.NoError(t, err)
 	open := begin(t, b.pool, `select leat.publish('x', '1')`)
 	_, err = b.pool.Exec(ctx, `select leat.delete_link(l.id) from leat.links l`)
@@ -347,10 +348,10 @@ func TestDeleteALinkBehindAPublish(t *testing.T) {
 func TestCopiesLieTogether(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("x", commands.Fanout)
+	b.exchange("x", spec.Fanout)
 	for _, queue := range []string{"a", "b", "c"} {
-		b.declare(queue, commands.Standard, commands.PolicyPatch{})
-		b.link("x", queue, commands.Match{})
+		b.declare(queue, spec.Standard, commands.PolicyPatch{})
+		b.link("x", queue, spec.Match{})
 	}
 	b.publishTexts("x", "", numbered(100)...)
 	require.Equal(t, []string{"100", "100", "100"}, texts(t, b.pool, `select cardinality(ids)::text from leat.queue_runs`))

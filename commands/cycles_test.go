@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // beyondTheStack is a limit at which evicting a whole queue in nested calls would exceed PostgreSQL's stack.
@@ -35,9 +36,9 @@ func (b broker) forward(target string, queues ...string) {
 // fanOut declares an exchange that leads to all of the targets.
 func (b broker) fanOut(name string, targets ...string) {
 	b.t.Helper()
-	b.exchange(name, commands.Fanout)
+	b.exchange(name, spec.Fanout)
 	for _, target := range targets {
-		b.link(name, target, commands.Match{})
+		b.link(name, target, spec.Match{})
 	}
 }
 
@@ -81,8 +82,8 @@ func TestEvictionsEndInCycles(t *testing.T) {
 			b.forward("y", "b")
 		}, []string{"a", "b*"}},
 		{"a link of the target queue", func(b broker) {
-			b.declare("open", commands.Standard, commands.PolicyPatch{})
-			b.link("open", "a", commands.Match{})
+			b.declare("open", spec.Standard, commands.PolicyPatch{})
+			b.link("open", "a", spec.Match{})
 			b.forward("open", "a")
 		}, []string{"a*"}},
 		{"a queue that is bound to its own target, beside an error queue", func(b broker) {
@@ -90,14 +91,14 @@ func TestEvictionsEndInCycles(t *testing.T) {
 			b.forward("x", "a", "b")
 		}, []string{"a*", "b*"}},
 		{"a link back that does not match", func(b broker) {
-			b.declare("open", commands.Standard, commands.PolicyPatch{})
-			b.exchange("x", commands.Topic)
+			b.declare("open", spec.Standard, commands.PolicyPatch{})
+			b.exchange("x", spec.Topic)
 			b.link("x", "b", topic("a"))
 			b.link("x", "open", topic("b"))
 			b.forward("x", "a", "b")
 		}, []string{"a", "b"}},
 		{"a link back that matches only the dead-letter key", func(b broker) {
-			b.exchange("x", commands.Topic)
+			b.exchange("x", spec.Topic)
 			b.link("x", "a", topic("failed"))
 			b.setPolicy("a", commands.PolicyPatch{DeadLetterTo: new("x"), DeadLetterKey: new("failed")})
 		}, []string{"a*"}},
@@ -142,7 +143,7 @@ func TestOverflowKeepsWhereMessagesFailed(t *testing.T) {
 	b.fullQueue("failed", 3)
 	b.ack("failed", b.receive("failed", 3)...)
 	b.fanOut("x", "failed")
-	b.declare("work", commands.Standard, commands.PolicyPatch{DeadLetterKeep: new(false)})
+	b.declare("work", spec.Standard, commands.PolicyPatch{DeadLetterKeep: new(false)})
 	b.forward("x", "work", "failed")
 	b.publishTexts("work", "k", numbered(4)...)
 	b.rejectIn("work", b.receive("work", 4)...)
@@ -177,7 +178,7 @@ func TestExpiriesEndInCycles(t *testing.T) {
 			b.forward("x", "a")
 		}, []string{"a*"}, ""},
 		{"a delay queue that is bound to every key", func(b broker) {
-			b.exchange("x", commands.Topic)
+			b.exchange("x", spec.Topic)
 			b.link("x", "b", topic("#"))
 			b.link("x", "open", topic("job"))
 			b.forward("x", "a")
@@ -192,9 +193,9 @@ func TestExpiriesEndInCycles(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
 			expiring := commands.PolicyPatch{DeadLetterKeep: new(false), DeadLetterExpired: new(true), MessageTTL: new(time.Hour)}
-			b.declare("a", commands.Standard, expiring)
-			b.declare("b", commands.Standard, expiring)
-			b.declare("open", commands.Standard, commands.PolicyPatch{})
+			b.declare("a", spec.Standard, expiring)
+			b.declare("b", spec.Standard, expiring)
+			b.declare("open", spec.Standard, commands.PolicyPatch{})
 			test.connect(b)
 			b.publishTexts("a", "k", "1")
 			for range 3 {
@@ -231,7 +232,7 @@ func BenchmarkEviction(b *testing.B) {
 		b.Run("to="+target, func(b *testing.B) {
 			x := setup(b)
 			x.fullQueue("q", 100)
-			x.declare("failed", commands.Standard, commands.PolicyPatch{})
+			x.declare("failed", spec.Standard, commands.PolicyPatch{})
 			x.fanOut("x", "failed")
 			x.forward(target, "q")
 			for b.Loop() {

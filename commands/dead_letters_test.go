@@ -8,6 +8,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 func TestPurgeDeadLetters(t *testing.T) {
@@ -37,8 +38,8 @@ func TestPurgeDeadLetters(t *testing.T) {
 func TestDeadLetterRetention(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("kept", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("kept", spec.Standard, commands.PolicyPatch{})
 	b.makeDead("q", "k", "1", "2")
 	b.makeDead("kept", "k", "3")
 	sweep := `select leat_core.sweep_dead(clock_timestamp(), '-infinity', 100)::text`
@@ -62,7 +63,7 @@ func TestDeadLetterRetention(t *testing.T) {
 func TestRecoverRefuses(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	long := make([]eventstore.MessageID, 1001)
 	for i := range long {
 		long[i] = 7

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -45,7 +46,7 @@ func TestSettlementsHaveDeadlines(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
 	b := serve(t, pool, commands.Config{})
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "", "a", "b")
 	got := b.receive("q", 2)
 

@@ -8,6 +8,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -22,10 +23,10 @@ func (b broker) strayDedupIDs() []string {
 func TestG2DedupIDSurvivesARebuild(t *testing.T) {
 	t.Parallel()
 	b := serve(t, dbtest.Borrow(t), commands.Config{PublishWait: 20 * time.Millisecond})
-	b.declare("q", commands.Standard, limit(10))
-	b.declare("fifo", commands.FIFO, limit(10))
-	b.declare("source", commands.Standard, commands.PolicyPatch{})
-	b.exchange("exchange", commands.Topic)
+	b.declare("q", spec.Standard, limit(10))
+	b.declare("fifo", spec.FIFO, limit(10))
+	b.declare("source", spec.Standard, commands.PolicyPatch{})
+	b.exchange("exchange", spec.Topic)
 	b.link("source", "q", topic("#"))
 	b.link("exchange", "fifo", topic("#"))
 	channels := []string{"q", "fifo", "source", "exchange"}
@@ -60,7 +61,7 @@ func TestG2DedupIDSurvivesARebuild(t *testing.T) {
 func TestDuplicateOfARefusedMessage(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, limit(1))
+	b.declare("q", spec.Standard, limit(1))
 	b.publishTexts("q", "", "fills the queue")
 	request := commands.PublishRequest{Channel: "q", Partial: true, Messages: []commands.Message{
 		{DedupID: "1", Payload: []byte("a")}, {DedupID: "1", Payload: []byte("a")}, {DedupID: "1", Payload: []byte("b")},

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // direct reports whether a delivery was appended by the transaction that published its message.
@@ -45,21 +46,21 @@ func TestDirectDeliveryEqualsAClaim_Long(t *testing.T) {
 		mode, channel string
 		messages      []commands.Message
 	}{
-		"queue":            {commands.Standard, "q", []commands.Message{plain, rich}},
-		"exchange":         {commands.Standard, "x", []commands.Message{rich, plain}},
-		"priority":         {commands.Standard, "q", []commands.Message{urgent}},
-		"copy of priority": {commands.Standard, "x", []commands.Message{urgent, urgent}},
-		"fifo":             {commands.FIFO, "q", []commands.Message{plain, rich, plain}},
+		"queue":            {spec.Standard, "q", []commands.Message{plain, rich}},
+		"exchange":         {spec.Standard, "x", []commands.Message{rich, plain}},
+		"priority":         {spec.Standard, "q", []commands.Message{urgent}},
+		"copy of priority": {spec.Standard, "x", []commands.Message{urgent, urgent}},
+		"fifo":             {spec.FIFO, "q", []commands.Message{plain, rich, plain}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
 			policy := commands.PolicyPatch{}
-			if c.mode == commands.Standard {
+			if c.mode == spec.Standard {
 				policy.MaxPriority = new(5)
 			}
 			b.declare("q", c.mode, policy)
-			b.exchange("x", commands.Topic)
+			b.exchange("x", spec.Topic)
 			b.link("x", "q", topic("#"))
 			consumer := b.consume(commands.ConsumeRequest{Queue: "q", Consumer: "worker", Prefetch: 1000, Lease: time.Hour})
 			got := b.deliverDirectly(consumer, c.channel, c.messages...)
@@ -85,7 +86,7 @@ func TestDirectDeliveryEqualsAClaim_Long(t *testing.T) {
 
 func TestDirectDeliveryOvertakesNothing(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
@@ -104,7 +105,7 @@ func TestDirectDeliveryOvertakesNothing(t *testing.T) {
 func TestDirectDeliveryWaitsForAResumedBacklog(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	exec(t, b.pool, `update leat.channels set paused = 'maintenance'`)
 	b.publishTexts("q", "", "1")
 	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1000})
@@ -117,7 +118,7 @@ func TestDirectDeliveryWaitsForAResumedBacklog(t *testing.T) {
 func TestG4DirectDeliveryHoldsItsKey(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1000})
 	first := b.deliverDirectly(c, "q", commands.Message{RoutingKey: "k", Payload: []byte("1")})
 	nothing(t, c)
@@ -141,7 +142,7 @@ func TestDirectDeliveryObeysTheQueue(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
-			b.declare("q", commands.Standard, commands.PolicyPatch{})
+			b.declare("q", spec.Standard, commands.PolicyPatch{})
 			c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1000})
 			b.deliverDirectly(c, "q", commands.Message{RoutingKey: "k"})
 			nothing(t, c)
@@ -157,8 +158,8 @@ func TestDirectDeliveryObeysTheQueue(t *testing.T) {
 func TestDirectDeliverySkipsDuplicatesAndDelays(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.exchange("x", commands.Topic)
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.exchange("x", spec.Topic)
 	b.link("x", "q", topic("#"))
 	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1000})
 	batch := make([]commands.Message, 10)
@@ -187,7 +188,7 @@ func TestDirectDeliverySkipsDuplicatesAndDelays(t *testing.T) {
 func TestDirectDeliveryTakesTurns(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	first, second := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 100}), b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 100})
 	nothing(t, first)
 	nothing(t, second)
@@ -208,7 +209,7 @@ func TestDirectDeliveryTakesTurns(t *testing.T) {
 func TestNoEmptyClaimAfterDirectDelivery_Long(t *testing.T) {
 	t.Parallel()
 	b, sent := traced(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	wait := func() func() (commands.PollResult, error) {
 		poll := b.pollInBackground(nil, commands.PollRequest{Queue: "q", Max: 1, Wait: timeout})
 		b.waitWaitingFor(1)

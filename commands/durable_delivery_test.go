@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -50,7 +51,7 @@ func TestG2DeliveriesWaitForTheirCommit_Long(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
-			queue := b.declare("q", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(1)})
+			queue := b.declare("q", spec.FIFO, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(1)})
 			// Stall the delivery's commit until the broker has flagged it as slow, and then expire the lease.
 			b.atCommit(`assert current_setting('synchronous_commit') = 'on';
 				if new.kind = 'message.delivered' then
@@ -71,7 +72,7 @@ func TestLeasesAfterSlowCommits(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Minute)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Minute)})
 	// Each row of this table slows down one commit, and holds a statement to run during that commit.
 	exec(t, b.pool, `create table public.plan (n serial, statement text)`)
 	b.atCommit(`declare step text; begin
@@ -127,7 +128,7 @@ func TestG2DeliveriesSurviveACrash_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off", "wal_writer_delay": "10s"})
 	b := wired(t, server.URL())
-	b.declare("q", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour)})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{Lease: new(time.Hour)})
 	b.publishTexts("q", "k", "1", "2")
 	held := b.poll(commands.PollRequest{Queue: "q", Max: 1, Consumer: "billing"})
 	server.Kill()
@@ -148,7 +149,7 @@ func TestG2DeliveriesWaitForTheStandby_System(t *testing.T) {
 	primary := dbtest.Cluster(t, small)
 	standby := dbtest.Standby(t, primary, small)
 	b := wired(t, primary.URL())
-	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	b.publishTexts("q", "", "1", "2", "3")
 	cancel := func(statement string) {
 		t.Helper()

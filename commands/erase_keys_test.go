@@ -9,6 +9,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/erasure"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -61,7 +62,7 @@ func TestEraseKeepsVersions_Long(t *testing.T) {
 func TestEraseKeepsCircuit_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	ids := b.publish("q", message("Lovelace", "1"), message("other", "2"))
 	_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("q", b.receive("q", 2)...), Action: commands.DeadLetterAction, Reason: "Ada"})
 	require.NoError(t, err)
@@ -99,7 +100,7 @@ func TestEraseKeepsCircuit_Long(t *testing.T) {
 func TestEraseKeysOfDeliveries_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
 	keys := func() []string {
 		return texts(t, b.pool, `select coalesce(routing_key, '-') from leat.events where kind = 'message.delivered' order by position`)
 	}
@@ -131,7 +132,7 @@ func TestEraseKeysOfDeliveries_Long(t *testing.T) {
 func TestEraseByHeaderInEitherSpelling(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	for _, headers := range []string{`{"c":4711,"ok":true}`, `{"c":"4711","ok":"true"}`, `{"c":4711.0}`, `{"c":47110}`, `{"c":"04711"}`, `{"d":4711}`} {
 		b.publish("q", commands.Message{Payload: []byte("1"), Headers: []byte(headers)})
 	}

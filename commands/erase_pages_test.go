@@ -10,6 +10,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -73,7 +74,7 @@ func TestEraseLetsPublishersPass_Long(t *testing.T) {
 func TestEraseBesideACorrection(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	correct := func(key string) {
 		t.Helper()
 		taken := b.receive("q", 1)
@@ -146,8 +147,8 @@ func TestEraseInAnOldLog_Cost(t *testing.T) { // not parallel: it counts what th
 func TestEraseSearchPassesALargeBatchOfCopies(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("copies", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("copies", spec.Standard, commands.PolicyPatch{})
 	exec(t, b.pool, `select leat.declare_link('q', 'copies', rewrite_key => 'copy')`)
 	for range 2 {
 		b.publish("q", inTurns(3, 1)...)
@@ -161,7 +162,7 @@ func TestEraseSearchPassesALargeBatchOfCopies(t *testing.T) {
 func TestEraseSearchesThroughTheKeyIndex(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publish("q", inTurns(1, 1)...)
 	exec(t, b.pool, `
 		insert into leat.projections (name, generation, version, state) values ('custom', 1, 1, 'live');

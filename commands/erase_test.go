@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -43,10 +44,10 @@ func (b broker) traces(text string) (found []string) {
 func TestErase(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("sub", commands.Standard, commands.PolicyPatch{})
-	b.declare("strict", commands.FIFO, commands.PolicyPatch{})
+	b.declare("sub", spec.Standard, commands.PolicyPatch{})
+	b.declare("strict", spec.FIFO, commands.PolicyPatch{})
 	b.stream("flow", commands.PolicyPatch{})
-	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "all", Kind: commands.Exchange, Type: "fanout"})
+	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "all", Kind: spec.Exchange, Type: "fanout"})
 	require.NoError(t, err)
 	for _, target := range []string{"sub", "strict", "flow"} {
 		exec(t, b.pool, `select leat.declare_link('all', $1)`, target)
@@ -98,8 +99,8 @@ func TestErase(t *testing.T) {
 func TestEraseChoice(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("a", commands.Standard, commands.PolicyPatch{})
-	b.declare("b", commands.Standard, commands.PolicyPatch{})
+	b.declare("a", spec.Standard, commands.PolicyPatch{})
+	b.declare("b", spec.Standard, commands.PolicyPatch{})
 	exec(t, b.pool, `select leat.declare_link('a', 'b', rewrite_key => 'copied')`)
 	ids := b.publish("a", message("k", "1"), message("k", "2"), message("l", "3"))
 	b.publish("b", message("k", "4"))
@@ -151,8 +152,8 @@ func TestEraseChoice(t *testing.T) {
 func TestEraseInFlight(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
-	b.declare("to", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
+	b.declare("to", spec.Standard, commands.PolicyPatch{})
 	ids := b.publish("q", message("k", "1"), message("k", "2"))
 	one := b.receive("q", 1)
 	require.EqualValues(t, 1, b.erase(commands.EraseRequest{IDs: ids[:1]}).Purged)
@@ -172,7 +173,7 @@ func TestEraseInFlight(t *testing.T) {
 func TestEraseWaits_Long(t *testing.T) {
 	t.Parallel()
 	b := setupOwn(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	ids := b.publish("q", inTurns(10, 2)...)
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
@@ -212,7 +213,7 @@ func TestEraseWaits_Long(t *testing.T) {
 func TestEraseBesideARetry(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	ids := b.publish("q", commands.Message{Payload: []byte(`"secret"`), DedupID: "once"})
 	// The trigger lifts the erasure's lock timeout, after which it would roll back and let the retry pass.
 	_, err := b.pool.Exec(ctx, `
@@ -254,8 +255,8 @@ func TestEraseBesideARetry(t *testing.T) {
 func TestEraseInPages_Long(t *testing.T) {
 	t.Parallel()
 	b := setupOwn(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("copies", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("copies", spec.Standard, commands.PolicyPatch{})
 	exec(t, b.pool, `select leat.declare_link('q', 'copies', rewrite_key => 'copy')`)
 	n := dbtest.Rounds(1000, 10_000)
 	for range 2 {
@@ -269,7 +270,7 @@ func TestEraseInPages_Long(t *testing.T) {
 	require.Greater(t, pages, 1)
 
 	// A search page must read only its own messages, not the rest of the log.
-	b.declare("later", commands.Standard, commands.PolicyPatch{})
+	b.declare("later", spec.Standard, commands.PolicyPatch{})
 	b.publish("later", inTurns(10_000, 1)...)
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -47,7 +48,7 @@ func TestEvictionSparesLockedMessages(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
-			b.declare("q", commands.Standard, commands.PolicyPatch{Limit: full})
+			b.declare("q", spec.Standard, commands.PolicyPatch{Limit: full})
 			b.publishTexts("q", "", "1", "2")
 			claim := b.keepOpen(`select leat.poll('q', 1)`)
 			b.publishTexts("q", "", "3")
@@ -67,7 +68,7 @@ func TestEvictionSparesLockedMessages(t *testing.T) {
 func TestEvictionSparesALockedDelayedMessage(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, evicting(1))
+	b.declare("q", spec.Standard, evicting(1))
 	b.publish("q", commands.Message{Payload: []byte("delayed"), Delay: time.Hour})
 	sweep := b.keepOpen(`select from leat.queue_runs for update`)
 	b.publishTexts("q", "", "1")
@@ -82,7 +83,7 @@ func TestEvictionSparesALockedDelayedMessage(t *testing.T) {
 func TestEvictionKeepsTheLastRequestOfAWrite(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	q := b.declare("q", commands.Standard, evicting(1))
+	q := b.declare("q", spec.Standard, evicting(1))
 	exec(t, b.pool, `select leat_core.write_messages($1, true, '{k,k}', '{ready,delayed}', delays => '{null,1 hour}', requests => '{1,2}')`, q.ID)
 	require.Equal(t, []string{"delayed"}, b.waitingPayloads())
 }
@@ -91,7 +92,7 @@ func TestEvictionKeepsTheLastRequestOfAWrite(t *testing.T) {
 func TestEvictionByBytesGoesByAge(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Bytes: new(int64(29)), Overflow: new(commands.DropOldest)}})
+	b.declare("q", spec.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Bytes: new(int64(29)), Overflow: new(commands.DropOldest)}})
 	var messages []commands.Message
 	for n, payload := range numbered(9) {
 		messages = append(messages, commands.Message{Payload: []byte(payload), Priority: n % 3})
@@ -111,7 +112,7 @@ func TestEvictionRaisesTheFloorPastEndedDelays(t *testing.T) {
 		t.Run(overflow, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
-			b.declare("q", commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(300)), Overflow: &overflow}})
+			b.declare("q", spec.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(300)), Overflow: &overflow}})
 			exec(t, b.pool, `select leat_core.raise_floor(leat_core.live_channel('q'))`)
 			exec(t, b.pool, `select leat.publish_batch('q', array_agg('x'::text), deliver_ats => array_agg(now() + interval '1 hour' + n * interval '1 ms'))
 				from generate_series(1, 300) n`)

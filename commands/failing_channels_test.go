@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/eventstore/supervise"
 	"leat/projections"
 )
@@ -38,19 +39,19 @@ func (b broker) setTimers(t *testing.T, prefix string) {
 		b.publishTexts(queue, "k", "1")
 		return b.poll(commands.PollRequest{Queue: queue})
 	}
-	b.declare(prefix+"delay", commands.Standard, commands.PolicyPatch{})
+	b.declare(prefix+"delay", spec.Standard, commands.PolicyPatch{})
 	b.publish(prefix+"delay", commands.Message{Delay: 100 * soon})
-	b.declare(prefix+"lane", commands.FIFO, commands.PolicyPatch{})
+	b.declare(prefix+"lane", spec.FIFO, commands.PolicyPatch{})
 	b.publish(prefix+"lane", commands.Message{RoutingKey: "k", Delay: 100 * soon})
-	b.declare(prefix+"lease", commands.Standard, commands.PolicyPatch{})
+	b.declare(prefix+"lease", spec.Standard, commands.PolicyPatch{})
 	b.endLeases(prefix+"lease", take(prefix+"lease")...)
-	b.declare(prefix+"ttl", commands.Standard, commands.PolicyPatch{MessageTTL: &soon})
+	b.declare(prefix+"ttl", spec.Standard, commands.PolicyPatch{MessageTTL: &soon})
 	exec(t, b.pool, `select leat.publish($1, '1') from generate_series(1, 1100)`, prefix+"ttl") // more than a page
-	b.declare(prefix+"probe", commands.FIFO, commands.PolicyPatch{Circuit: commands.CircuitPatch{CoolDown: &soon}})
+	b.declare(prefix+"probe", spec.FIFO, commands.PolicyPatch{Circuit: commands.CircuitPatch{CoolDown: &soon}})
 	b.rejectIn(prefix+"probe", take(prefix+"probe")...)
-	b.declare(prefix+"dead", commands.Standard, commands.PolicyPatch{DeadLetterRetention: &soon})
+	b.declare(prefix+"dead", spec.Standard, commands.PolicyPatch{DeadLetterRetention: &soon})
 	b.rejectIn(prefix+"dead", take(prefix+"dead")...)
-	b.declare(prefix+"dedup", commands.Standard, commands.PolicyPatch{DedupWindow: &soon})
+	b.declare(prefix+"dedup", spec.Standard, commands.PolicyPatch{DedupWindow: &soon})
 	b.publish(prefix+"dedup", commands.Message{DedupID: "once"})
 	b.stream(prefix+"stream", commands.PolicyPatch{Retention: commands.RetentionPatch{Messages: new(int64(1))}})
 	b.publishTexts(prefix+"stream", "k", "1", "2")
@@ -106,7 +107,7 @@ func TestUnplacedMessageFailsOnlyItsChannel_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, queue := range []string{"broken", "q", "unused"} {
-		b.declare(queue, commands.FIFO, commands.PolicyPatch{})
+		b.declare(queue, spec.FIFO, commands.PolicyPatch{})
 	}
 	exec(t, b.pool, `begin isolation level repeatable read; select leat.publish('broken', '1', 'k'); commit`)
 	b.breakChannels(t, "queue_runs")
@@ -120,7 +121,7 @@ func TestRecountGoesOnBesideAFailingChannel_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, queue := range []string{"broken", "q"} {
-		b.declare(queue, commands.Standard, limit(10))
+		b.declare(queue, spec.Standard, limit(10))
 		b.publishTexts(queue, "k", "1")
 	}
 	exec(t, b.pool, `update leat.queue_sizes set messages = 5 * messages`)

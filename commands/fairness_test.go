@@ -15,6 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -28,7 +29,7 @@ func (b broker) waitWaitingFor(n int) {
 // not divided.
 func TestPollsShareEvenly(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
@@ -55,7 +56,7 @@ func TestPollsShareEvenly(t *testing.T) {
 func TestPollsTakeTurns(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	got := make(chan int)
 	poll := func(who int) {
 		if len(b.poll(commands.PollRequest{Queue: "q", Max: 1000, Wait: timeout})) == 1 {
@@ -81,7 +82,7 @@ func TestPollsTakeTurns(t *testing.T) {
 func TestPollsGetTheirMax(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	for range 10 {
 		b.publishTexts("q", "", numbered(1000)...)
 	}
@@ -217,7 +218,7 @@ func traced(t *testing.T) (broker, *statementCounter) {
 func TestConsumersShareClaims_Long(t *testing.T) {
 	t.Parallel()
 	b, counter := traced(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	const consumers = 200
 	for _, filter := range [][]string{nil, {"k"}} {
 		working, cancel := context.WithCancel(ctx)
@@ -267,7 +268,7 @@ func TestConsumersShareClaims_Long(t *testing.T) {
 func TestConsumersShareEvenly(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	got := make(chan int)
 	for _, prefetch := range []int{1000, 100, 100, 30} {
 		c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: prefetch})

@@ -17,6 +17,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -28,7 +29,7 @@ func TestOneLookForAllQueues_Long(t *testing.T) {
 	const queues = 100
 	found := make(chan string, queues)
 	for i := range queues {
-		b.declare(fmt.Sprint("q", i), []string{commands.Standard, commands.FIFO}[i%2], commands.PolicyPatch{})
+		b.declare(fmt.Sprint("q", i), []string{spec.Standard, spec.FIFO}[i%2], commands.PolicyPatch{})
 	}
 	for i := range queues {
 		queue := fmt.Sprint("q", i)
@@ -110,7 +111,7 @@ func TestFrequentLooksFollowTheLog(t *testing.T) {
 	const queues = 12
 	var got atomic.Int64
 	for i := range queues {
-		queue := b.declare(fmt.Sprint("q", i), commands.Standard, commands.PolicyPatch{}).Name
+		queue := b.declare(fmt.Sprint("q", i), spec.Standard, commands.PolicyPatch{}).Name
 		parts.Go(func() {
 			for running.Err() == nil {
 				messages, _ := b.Poll(running, commands.PollRequest{Queue: queue, Max: 1, Wait: time.Minute, Lease: time.Hour})
@@ -139,7 +140,7 @@ func TestFrequentLooksFollowTheLog(t *testing.T) {
 func TestWaitingForAConnectionIsNoSearch(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	queue := b.declare("q", commands.Standard, commands.PolicyPatch{})
+	queue := b.declare("q", spec.Standard, commands.PolicyPatch{})
 	release := b.HoldClaims()
 	done := make(chan error, 1)
 	go func() {

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -71,10 +72,10 @@ func TestPlainWaysMeetChanges_Long(t *testing.T) {
 	periodic(t)
 	b := setup(t)
 	brokers := []broker{b, serve(t, b.pool, commands.Config{})}
-	b.declare("copies", commands.Standard, commands.PolicyPatch{})
+	b.declare("copies", spec.Standard, commands.PolicyPatch{})
 
 	for round := range dbtest.Rounds(4, 40) {
-		mode := []string{commands.Standard, commands.FIFO}[round%2]
+		mode := []string{spec.Standard, spec.FIFO}[round%2]
 		b.declare("q", mode, commands.PolicyPatch{Lease: new(time.Hour)})
 		said := &books{published: map[eventstore.MessageID]bool{}, acked: map[eventstore.MessageID]int{}}
 		var (
@@ -122,9 +123,9 @@ func TestPlainWaysMeetChanges_Long(t *testing.T) {
 		}
 
 		for i := range 3 {
-			link, _, err := b.DeclareLink(ctx, "", commands.LinkSpec{Source: "q", Target: "copies"})
+			link, _, err := b.DeclareLink(ctx, "", spec.LinkSpec{Source: "q", Target: "copies"})
 			require.NoError(t, err)
-			if mode == commands.FIFO {
+			if mode == spec.FIFO {
 				unlessBusy(t, func() error {
 					_, err := brokers[1].OpenCircuit(ctx, commands.CircuitRequest{Queue: "q", RoutingKey: "a"})
 					return err
@@ -133,7 +134,7 @@ func TestPlainWaysMeetChanges_Long(t *testing.T) {
 			_, err = brokers[i%2].AlterChannel(ctx, "", "q", commands.PolicyPatch{MaxDeliveries: new(i + 5)})
 			require.NoError(t, err)
 			require.NoError(t, brokers[1].DeleteLink(ctx, "", link.ID))
-			if mode == commands.FIFO {
+			if mode == spec.FIFO {
 				unlessBusy(t, func() error {
 					_, err := b.CloseCircuit(ctx, commands.CircuitRequest{Queue: "q", RoutingKey: "a"}, true)
 					return err

@@ -14,6 +14,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -23,7 +24,7 @@ func TestTwoBrokersTellEachOther(t *testing.T) {
 	t.Parallel()
 	_, url := dbtest.NewURL(t)
 	one, two := wired(t, url), wired(t, url)
-	one.declare("q", commands.Standard, commands.PolicyPatch{})
+	one.declare("q", spec.Standard, commands.PolicyPatch{})
 	require.Less(t, two.quickest(func() { one.publishTexts("q", "", "x") }), 900*time.Millisecond, "the fallback is no wake-up")
 }
 
@@ -37,7 +38,7 @@ func TestTwoBrokersShareQueues_Long(t *testing.T) {
 	const publishers = 4 // per queue, each with its own FIFO key
 	each := dbtest.Rounds(60, 150)
 	total := publishers * each
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		both[0].declare(mode, mode, commands.PolicyPatch{
 			Lease: new(time.Minute), Retry: commands.RetryPatch{BaseDelay: new(5 * time.Millisecond)}, MaxDeliveries: new(1000),
 		})
@@ -59,7 +60,7 @@ func TestTwoBrokersShareQueues_Long(t *testing.T) {
 		for _, d := range got {
 			assert.False(t, flying[d.MessageID], "message %d is in flight twice", d.MessageID)
 			flying[d.MessageID] = true
-			if queue == commands.FIFO {
+			if queue == spec.FIFO {
 				if _, ok := expect[d.RoutingKey]; !ok {
 					expect[d.RoutingKey] = next[queue+d.RoutingKey]
 				}
@@ -109,7 +110,7 @@ func TestTwoBrokersShareQueues_Long(t *testing.T) {
 		}
 	}
 	for i, b := range both {
-		for _, queue := range []string{commands.Standard, commands.FIFO} {
+		for _, queue := range []string{spec.Standard, spec.FIFO} {
 			for c := range 3 {
 				wg.Go(func() { consume(b, queue, c) })
 			}
@@ -128,7 +129,7 @@ func TestTwoBrokersShareQueues_Long(t *testing.T) {
 	for id, n := range acked {
 		require.Equal(t, 1, n, "message %d", id)
 	}
-	require.Empty(t, both[0].states(commands.Standard)+both[0].states(commands.FIFO))
+	require.Empty(t, both[0].states(spec.Standard)+both[0].states(spec.FIFO))
 	both[1].verify()
 }
 
@@ -143,13 +144,13 @@ func TestManySweepersDoNotDeadlock_Long(t *testing.T) {
 	}
 	const messages, keys = 600, 100
 	var firstOfKeys []eventstore.MessageID
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		b.declare(mode, mode, commands.PolicyPatch{MaxDeliveries: new(3), Retry: commands.RetryPatch{BaseDelay: new(10 * time.Millisecond)}})
 		batch := make([]commands.Message, messages)
 		for i := range batch {
 			batch[i].RoutingKey = fmt.Sprint("k", i%keys)
 		}
-		if ids := b.publish(mode, batch...); mode == commands.FIFO {
+		if ids := b.publish(mode, batch...); mode == spec.FIFO {
 			firstOfKeys = ids[:keys]
 		}
 		for i := range batch {
@@ -157,7 +158,7 @@ func TestManySweepersDoNotDeadlock_Long(t *testing.T) {
 		}
 		b.publish(mode, batch...)
 	}
-	for _, queue := range []string{commands.Standard, commands.FIFO} {
+	for _, queue := range []string{spec.Standard, spec.FIFO} {
 		deadline := time.Now().Add(forgiving)
 		for b.states(queue) != fmt.Sprint("dead:", messages) {
 			require.True(t, time.Now().Before(deadline), b.states(queue))

@@ -13,6 +13,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // Expired leases are detected no matter how many unexpired leases precede them.
@@ -21,7 +22,7 @@ func TestShortLeasesExpireBehindLongOnes(t *testing.T) {
 	periodic(t)
 	b := setup(t)
 	for _, q := range []string{"long", "short"} {
-		b.declare(q, commands.Standard, commands.PolicyPatch{Retry: commands.RetryPatch{BaseDelay: new(time.Duration(0))}})
+		b.declare(q, spec.Standard, commands.PolicyPatch{Retry: commands.RetryPatch{BaseDelay: new(time.Duration(0))}})
 	}
 	const many = 2000
 	messages := make([]commands.Message, many)
@@ -49,7 +50,7 @@ func TestG5ConnectionLostAtNack(t *testing.T) {
 		t.Run(fmt.Sprint(circuit), func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
-			b.declare("f", commands.FIFO, commands.PolicyPatch{MaxDeliveries: new(1), Circuit: commands.CircuitPatch{Enabled: &circuit}})
+			b.declare("f", spec.FIFO, commands.PolicyPatch{MaxDeliveries: new(1), Circuit: commands.CircuitPatch{Enabled: &circuit}})
 			loseConnectionAtNack(t, b)
 			if circuit {
 				b.waitStates("f", "dead:3")
@@ -87,7 +88,7 @@ func TestPublishAndNotify(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		b.declare(mode, mode, commands.PolicyPatch{})
 		messages := make([]commands.Message, 1000)
 		for i := range messages {
@@ -112,11 +113,11 @@ func TestNackStormBacksOff_Long(t *testing.T) {
 	periodic(t)
 	b := setup(t)
 	const messages, attempts = 1000, 3
-	b.declare("q", commands.Standard, commands.PolicyPatch{
+	b.declare("q", spec.Standard, commands.PolicyPatch{
 		MaxDeliveries: new(attempts),
 		Retry:         commands.RetryPatch{BaseDelay: new(20 * time.Millisecond), MaxDelay: new(50 * time.Millisecond)},
 	})
-	b.declare("calm", commands.Standard, commands.PolicyPatch{})
+	b.declare("calm", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "", numbered(messages)...)
 	var (
 		wg     sync.WaitGroup
@@ -159,7 +160,7 @@ func TestNackStormBacksOff_Long(t *testing.T) {
 func TestEachMessageHasItsOwnTimers(t *testing.T) {
 	t.Parallel()
 	periodic(t)
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
@@ -195,8 +196,8 @@ func TestPriorityIsBounded(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	for queue, priorities := range map[string][]int{"q": {-1, 10, 1 << 31}, "f": {-1, 1, 9, 10}} {
 		for _, p := range priorities {
 			_, err := b.Publish(ctx, commands.PublishRequest{Channel: queue, Messages: []commands.Message{{Priority: p}}})
@@ -221,12 +222,12 @@ func TestPriorityIsBounded(t *testing.T) {
 func TestAttemptsBeyondTheLimit(t *testing.T) {
 	t.Parallel()
 	periodic(t)
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
 			policy := commands.PolicyPatch{MaxDeliveries: new(5), Retry: commands.RetryPatch{BaseDelay: new(time.Duration(0))}}
-			if mode == commands.FIFO {
+			if mode == spec.FIFO {
 				policy.Circuit = noCircuit
 			}
 			b.declare("q", mode, policy)
@@ -259,7 +260,7 @@ func TestOneDeliveryPerKeyInFlight(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	const messages = 50
 	b.publishTexts("f", "k", numbered(messages)...)
 	var (

@@ -8,19 +8,20 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // G9: while a session holds an old snapshot, vacuum cannot remove the dead rows of settled messages. Those rows
 // must not increase the reads of a publish, a delivery or an ack.
 func TestQueueUnderHeldHorizon_Long(t *testing.T) { // not parallel: it counts what the database reads
 	periodic(t)
-	for name, most := range map[string]int64{commands.Standard: 0, commands.FIFO: 0, "limited": 1000} {
+	for name, most := range map[string]int64{spec.Standard: 0, spec.FIFO: 0, "limited": 1000} {
 		t.Run(name, func(t *testing.T) {
 			b := setupOwn(t)
 			b.stop() // a sweeper would also read index entries
 			b.Broker = commands.New(commands.Config{Pool: b.pool})
-			mode := commands.Standard
-			if name == commands.FIFO {
+			mode := spec.Standard
+			if name == spec.FIFO {
 				mode = name
 			}
 			queue := b.declare("q", mode, limit(most))

@@ -17,6 +17,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/queries"
@@ -32,7 +33,7 @@ func TestCommandsThroughPoolers_Long(t *testing.T) {
 	for _, mode := range []pgx.QueryExecMode{
 		pgx.QueryExecModeExec, pgx.QueryExecModeSimpleProtocol, pgx.QueryExecModeCacheDescribe, pgx.QueryExecModeDescribeExec,
 	} {
-		for _, queue := range []string{commands.Standard, commands.FIFO} {
+		for _, queue := range []string{spec.Standard, spec.FIFO} {
 			t.Run(mode.String()+"/"+queue, func(t *testing.T) {
 				t.Parallel()
 				_, url := dbtest.NewURL(t)
@@ -57,7 +58,7 @@ func useEverything(t *testing.T, b broker, mode string) {
 		RoutingKey: "ключ '\\ \"🔑", Payload: []byte("\x00\xff'\\x\""), ContentType: "a/b", Headers: []byte(`{"h":"'\\\\"}`),
 		TTL: time.Hour, DedupID: "d'",
 	}
-	if mode == commands.Standard {
+	if mode == spec.Standard {
 		full.Priority = 9
 	}
 	ids := b.publish("q", full, commands.Message{}, commands.Message{DeliverAt: time.Now().Add(-time.Minute), ExpiresAt: time.Now().Add(time.Hour)})
@@ -160,7 +161,7 @@ func TestConcurrentDeclarations(t *testing.T) {
 	}
 	wg.Wait()
 	require.EqualValues(t, 1, created.Load())
-	_, _, err := b.DeclareChannel(ctx, "me", commands.ChannelSpec{Name: "q", Mode: commands.FIFO})
+	_, _, err := b.DeclareChannel(ctx, "me", commands.ChannelSpec{Name: "q", Mode: spec.FIFO})
 	require.Equal(t, eventstore.ChannelConflict, refusal(t, err).Code)
 }
 
@@ -170,12 +171,12 @@ func TestPoolExhausted_Long(t *testing.T) {
 	periodic(t)
 	_, url := dbtest.NewURL(t)
 	b := serve(t, connect(t, url, func(c *pgxpool.Config) { c.MaxConns = 2 }), commands.Config{})
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		b.declare(mode, mode, commands.PolicyPatch{})
 	}
 	var wg sync.WaitGroup
 	for i := range 200 {
-		queue := []string{commands.Standard, commands.FIFO}[i%2]
+		queue := []string{spec.Standard, spec.FIFO}[i%2]
 		wg.Go(func() {
 			key := fmt.Sprint("k", i)
 			b.publishTexts(queue, key, "x")
@@ -189,7 +190,7 @@ func TestPoolExhausted_Long(t *testing.T) {
 		})
 	}
 	finished(t, &wg)
-	require.Empty(t, b.states(commands.Standard)+b.states(commands.FIFO))
+	require.Empty(t, b.states(spec.Standard)+b.states(spec.FIFO))
 	b.verify()
 }
 
@@ -200,7 +201,7 @@ func TestPoolHeld(t *testing.T) {
 	periodic(t)
 	_, url := dbtest.NewURL(t)
 	b := serve(t, connect(t, url, func(c *pgxpool.Config) { c.MaxConns = 2 }), commands.Config{})
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "", "x")
 	held := []*pgxpool.Conn{acquire(t, b.pool), acquire(t, b.pool)}
 
@@ -266,7 +267,7 @@ func TestStatementTimeout_Long(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	base := setup(t)
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		base.declare(mode, mode, commands.PolicyPatch{})
 	}
 	hurried := serve(t, connectPlain(t, dbtest.URL(base.pool), func(c *pgxpool.Config) {
@@ -282,7 +283,7 @@ func TestStatementTimeout_Long(t *testing.T) {
 	stored, refused := map[string]int{}, 0
 	payload := make([]byte, 50_000)
 	for i := range 100 {
-		queue := []string{commands.Standard, commands.FIFO}[i%2]
+		queue := []string{spec.Standard, spec.FIFO}[i%2]
 		messages := make([]commands.Message, 1+i%20)
 		for n := range messages {
 			messages[n] = commands.Message{RoutingKey: fmt.Sprint(n), Payload: payload}

@@ -20,6 +20,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/migrations/pgserver"
 )
@@ -54,8 +55,8 @@ func newLoad(b broker) *load {
 		Lease: new(3 * time.Second), MaxDeliveries: new(1000),
 		Retry: commands.RetryPatch{BaseDelay: new(time.Duration(0))},
 	}
-	b.declare("s", commands.Standard, retry)
-	b.declare("f", commands.FIFO, retry)
+	b.declare("s", spec.Standard, retry)
+	b.declare("f", spec.FIFO, retry)
 	l := &load{
 		broker: b,
 		stored: map[eventstore.MessageID]string{}, acked: map[eventstore.MessageID]bool{}, failed: map[string]int{},
@@ -305,7 +306,7 @@ func TestG2ServerFaultsUnderLoad_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
 	b := wired(t, server.URL())
-	b.declare("idle", commands.Standard, commands.PolicyPatch{})
+	b.declare("idle", spec.Standard, commands.PolicyPatch{})
 	idle := make(chan []commands.Delivery, 1)
 	go func() {
 		var got []commands.Delivery

@@ -13,6 +13,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // A shutdown completes all waiting polls and running commands, and rejects new ones. No message stays leased to a
@@ -23,7 +24,7 @@ func TestStopAnswersEverybody(t *testing.T) {
 	b := setup(t)
 	const queues = 5
 	for i := range queues {
-		b.declare(fmt.Sprint("q", i), commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+		b.declare(fmt.Sprint("q", i), spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	}
 	var (
 		wg     sync.WaitGroup
@@ -92,7 +93,7 @@ func TestStopAfterCallersLeft(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	for i := range 200 {
 		short, cancel := context.WithTimeout(ctx, time.Duration(i%40)*100*time.Microsecond)
 		_, err := b.Poll(short, commands.PollRequest{Queue: "q", Max: 1})
@@ -110,7 +111,7 @@ func TestStopWaitsForBatches(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	gate := begin(t, b.pool, `select pg_advisory_xact_lock(7)`)
 	exec(t, b.pool, `create function leat.slow() returns trigger language plpgsql as $$ begin
 			while not pg_try_advisory_xact_lock_shared(7) loop perform pg_sleep(0.02); end loop;

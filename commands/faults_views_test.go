@@ -9,6 +9,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -20,7 +21,7 @@ func TestG4UnplacedIsNotOvertaken(t *testing.T) {
 	b := setup(t)
 	b.stop() // stop the background sweeper, so that the test controls all sweeps
 	b.Broker = commands.New(commands.Config{Pool: b.pool})
-	queue := b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	queue := b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	begin := func(sql string, args ...any) pgx.Tx {
 		t.Helper()
 		tx, err := b.pool.Begin(ctx)
@@ -55,7 +56,7 @@ func TestG3NoReceiptTwiceAfterCrash_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off", "wal_writer_delay": "10s"})
 	b := wired(t, server.URL())
-	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	const messages = 100
 	b.publishTexts("q", "", numbered(messages)...)
 	var last eventstore.Position
@@ -81,7 +82,7 @@ func TestG1PlacedWhileOthersCome(t *testing.T) {
 	t.Parallel()
 	dbtest.NoHostileLimit(t) // a publish ends during a rebuild
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	exec(t, b.pool, `select leat_core.lose_views()`)
 	b.publishTexts("q", "k", "1")
 	late, err := b.pool.Begin(ctx)

@@ -7,17 +7,18 @@ import (
 	"time"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // BenchmarkPublishFeatures shows what each feature adds to the cost of a publish that reaches one channel. Compare the
 // server-us/msg metric with that of the "bare" case.
 func BenchmarkPublishFeatures(b *testing.B) {
 	x := newBench(b)
-	x.declare("queue", commands.Standard, commands.PolicyPatch{})
-	x.declare("fifo", commands.FIFO, commands.PolicyPatch{})
-	x.declare("limited", commands.Standard, limit(1_000_000_000))
+	x.declare("queue", spec.Standard, commands.PolicyPatch{})
+	x.declare("fifo", spec.FIFO, commands.PolicyPatch{})
+	x.declare("limited", spec.Standard, limit(1_000_000_000))
 	x.stream("stream", commands.PolicyPatch{})
-	x.exchange("topic", commands.Topic)
+	x.exchange("topic", spec.Topic)
 	for i := range 500 {
 		x.link("topic", "queue", topic(fmt.Sprintf("order.*.%d", i)))
 	}

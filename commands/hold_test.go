@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 func TestHoldRestartsExpiredLeases(t *testing.T) {
@@ -26,7 +27,7 @@ func TestHoldRestartsExpiredLeases(t *testing.T) {
 	}
 
 	t.Run("that a sweep has spared", func(t *testing.T) {
-		for mode, processingTimeout := range map[string]time.Duration{commands.Standard: 0, commands.FIFO: time.Hour} {
+		for mode, processingTimeout := range map[string]time.Duration{spec.Standard: 0, spec.FIFO: time.Hour} {
 			d := expired(mode, mode, processingTimeout)
 			exec(t, b.pool, `select leat_core.sweep(null, null, $1)`, d.PublishedAt)
 			result, _, err := b.Extend(ctx, commands.ExtendRequest{SettleRequest: settle(mode, d)})
@@ -39,13 +40,13 @@ func TestHoldRestartsExpiredLeases(t *testing.T) {
 	})
 
 	t.Run("not after a sweep has ended them", func(t *testing.T) {
-		d := expired("swept", commands.Standard, 0)
+		d := expired("swept", spec.Standard, 0)
 		b.waitStates("swept", "dead:1")
 		require.Zero(t, hold("swept", d))
 	})
 
 	t.Run("not after the processing timeout", func(t *testing.T) {
-		d := expired("timed", commands.Standard, time.Hour)
+		d := expired("timed", spec.Standard, time.Hour)
 		exec(t, b.pool, `set local session_replication_role = replica;
 			update leat.events set at = at - interval '2 hours' where position = `+d.Receipt.Delivery.String())
 		require.Zero(t, hold("timed", d))

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // A poll of many large messages gets as many as the memory allows. The other messages stay
@@ -19,7 +20,7 @@ func TestPollsOfLargeMessages_Long(t *testing.T) {
 	b := setup(t)
 	large := bytes.Repeat([]byte("large"), 1<<20/5)
 	const messages = 60
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		b.declare(mode, mode, commands.PolicyPatch{Lease: new(time.Hour)})
 		for range messages / 10 {
 			batch := make([]commands.Message, 10)

@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
 )
@@ -45,8 +46,8 @@ func TestLimitHoldsExactly(t *testing.T) {
 	b := setup(t)
 	other := serve(t, b.pool, commands.Config{})
 	most := dbtest.Rounds(200, 500)
-	b.declare("q", commands.Standard, limit(int64(most)))
-	b.declare("f", commands.FIFO, limit(int64(most)))
+	b.declare("q", spec.Standard, limit(int64(most)))
+	b.declare("f", spec.FIFO, limit(int64(most)))
 	for _, queue := range []string{"q", "f"} {
 		var stored atomic.Int64
 		fill := func() {
@@ -111,11 +112,11 @@ func assertCode(t *testing.T, want, have eventstore.Code) {
 func TestFullQueue(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, limit(2))
-	b.declare("other", commands.Standard, commands.PolicyPatch{DeadLetterTo: new("q")})
-	b.exchange("x", commands.Fanout)
-	b.link("x", "q", commands.Match{})
-	b.link("x", "other", commands.Match{})
+	b.declare("q", spec.Standard, limit(2))
+	b.declare("other", spec.Standard, commands.PolicyPatch{DeadLetterTo: new("q")})
+	b.exchange("x", spec.Fanout)
+	b.link("x", "q", spec.Match{})
+	b.link("x", "other", spec.Match{})
 	b.publish("q", commands.Message{}, commands.Message{Delay: time.Hour})
 
 	for _, channel := range []string{"q", "x"} {
@@ -164,8 +165,8 @@ func TestFullQueue(t *testing.T) {
 func TestHeldQueueIsBusy(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, limit(2))
-	b.declare("other", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, limit(2))
+	b.declare("other", spec.Standard, commands.PolicyPatch{})
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, tx.Rollback(ctx)) }()
@@ -182,7 +183,7 @@ func TestHeldQueueIsBusy(t *testing.T) {
 func TestHeldQueueRetriesApart(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, limit(2))
+	b.declare("q", spec.Standard, limit(2))
 	holder := b.keepOpen(`select leat.publish('q', 'x'::text)`)
 	published := make(chan eventstore.Code, 1)
 	go func() { published <- b.tryPublish("q", "", 1) }()
@@ -211,7 +212,7 @@ func TestRefusedDedupID(t *testing.T) {
 	b := setup(t)
 	policy := limit(1)
 	policy.Producers = &[]string{"shop"}
-	b.declare("q", commands.Standard, policy)
+	b.declare("q", spec.Standard, policy)
 	try := func(actor string, ids ...string) (commands.PublishResult, error) {
 		messages := make([]commands.Message, len(ids))
 		for i, id := range ids {
@@ -250,8 +251,8 @@ func TestDeadLetterOldest(t *testing.T) {
 	policy := limit(3)
 	policy.Limit.Overflow = new(commands.DeadLetterOldest)
 	policy.DeadLetterTo = new("dead")
-	b.declare("dead", commands.Standard, commands.PolicyPatch{})
-	b.declare("q", commands.Standard, policy)
+	b.declare("dead", spec.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, policy)
 	urgent := b.publish("q", commands.Message{Priority: 9}, commands.Message{Delay: time.Hour})
 	b.publishTexts("q", "", "1")
 	b.publishTexts("q", "", "2")
@@ -286,7 +287,7 @@ func TestDeadLetterOldest(t *testing.T) {
 func TestLimitIsChanged(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publish("q", make([]commands.Message, 5)...)
 	b.alter(limit(3))
 	require.Equal(t, eventstore.QueueFull, b.tryPublish("q", "", 1))
@@ -352,10 +353,10 @@ func TestProducers(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	named := commands.PolicyPatch{Producers: &[]string{"shop", "relay:r"}}
-	b.declare("q", commands.Standard, named)
-	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "x", Kind: commands.Exchange, Type: commands.Fanout, Policy: named})
+	b.declare("q", spec.Standard, named)
+	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "x", Kind: spec.Exchange, Type: spec.Fanout, Policy: named})
 	require.NoError(t, err)
-	_, _, err = b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "s", Kind: commands.Stream, Policy: named})
+	_, _, err = b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "s", Kind: spec.Stream, Policy: named})
 	require.NoError(t, err)
 	for _, channel := range []string{"q", "x", "s"} {
 		require.Empty(t, b.tryPublish(channel, "shop", 1))
@@ -375,7 +376,7 @@ func TestProducers(t *testing.T) {
 func TestRates(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{PublishRate: new(100.0)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{PublishRate: new(100.0)})
 	require.Empty(t, b.tryPublish("q", "greedy/1", 10_000))
 	_, err := b.Publish(ctx, commands.PublishRequest{Channel: "q", Actor: "greedy/2", Messages: make([]commands.Message, 1)})
 	e := refusal(t, err)
@@ -401,7 +402,7 @@ func TestKeyConcurrency(t *testing.T) {
 	periodic(t)
 	b := setup(t)
 	other := serve(t, b.pool, commands.Config{})
-	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(2)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{KeyConcurrency: new(2)})
 	const keys, each = 5, 40
 	for key := range keys {
 		for range each {
@@ -456,7 +457,7 @@ func TestKeyConcurrency(t *testing.T) {
 func TestMergedSizeStillCounts(t *testing.T) {
 	t.Parallel()
 	b := setupOwn(t)
-	b.declare("q", commands.Standard, limit(2))
+	b.declare("q", spec.Standard, limit(2))
 	b.publishTexts("q", "", "1", "2")
 	views := projections.New(b.pool, slog.New(slog.DiscardHandler))
 	exec(t, b.pool, `select setval('leat.position_seq', last_value + 1000) from leat.position_seq;

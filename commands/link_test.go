@@ -13,10 +13,11 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // refused declares a link that must be refused. The caller checks the fields of the error.
-func (b broker) refused(code eventstore.Code, spec commands.LinkSpec) eventstore.Error {
+func (b broker) refused(code eventstore.Code, spec spec.LinkSpec) eventstore.Error {
 	b.t.Helper()
 	_, _, err := b.DeclareLink(ctx, "", spec)
 	e := refusal(b.t, err)
@@ -43,37 +44,37 @@ func (b broker) linkEvents() (list []map[string]any) {
 func TestLinks(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("e", commands.Headers)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	spec := commands.LinkSpec{
+	b.exchange("e", spec.Headers)
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	declared := spec.LinkSpec{
 		Source: "e", Target: "q", RewriteKey: new("r"),
-		Match: commands.Match{Headers: json.RawMessage(`{"a": null, "n": 1}`)},
+		Match: spec.Match{Headers: json.RawMessage(`{"a": null, "n": 1}`)},
 	}
-	link, created, err := b.DeclareLink(ctx, "me", spec)
+	link, created, err := b.DeclareLink(ctx, "me", declared)
 	require.NoError(t, err)
 	require.True(t, created)
-	require.Equal(t, commands.MatchHeaders, link.Match.Type)
-	require.Equal(t, commands.AllHeaders, link.Match.Mode)
+	require.Equal(t, spec.MatchHeaders, link.Match.Type)
+	require.Equal(t, spec.AllHeaders, link.Match.Mode)
 	require.JSONEq(t, `{"a":null,"n":1}`, string(link.Match.Headers))
 	require.True(t, link.Enabled)
-	again := func(spec commands.LinkSpec) (commands.Link, error) {
+	again := func(spec spec.LinkSpec) (commands.Link, error) {
 		l, created, err := b.DeclareLink(ctx, "me", spec)
 		require.False(t, created)
 		return l, err
 	}
-	same, err := again(spec)
+	same, err := again(declared)
 	require.NoError(t, err)
 	require.Equal(t, link, same)
-	spec.RewriteKey = nil
-	same, err = again(spec)
+	declared.RewriteKey = nil
+	same, err = again(declared)
 	require.NoError(t, err, "what is not given is not compared")
 	require.Equal(t, link, same)
-	spec.RewriteKey = new("s")
-	_, err = again(spec)
+	declared.RewriteKey = new("s")
+	_, err = again(declared)
 	require.Equal(t, eventstore.LinkConflict, refusal(t, err).Code)
 	require.Equal(t, "rewriteKey", refusal(t, err).Field)
-	spec.RewriteKey, spec.Enabled = nil, new(false)
-	_, err = again(spec)
+	declared.RewriteKey, declared.Enabled = nil, new(false)
+	_, err = again(declared)
 	require.Equal(t, "enabled", refusal(t, err).Field)
 
 	altered, err := b.AlterLink(ctx, "me", link.ID, commands.LinkPatch{Enabled: new(false), KeepKey: true})
@@ -91,30 +92,30 @@ func TestLinks(t *testing.T) {
 	require.Equal(t, eventstore.LinkNotFound, refusal(t, err).Code)
 	_, err = b.AlterLink(ctx, "me", link.ID, commands.LinkPatch{})
 	require.Equal(t, eventstore.LinkNotFound, refusal(t, err).Code)
-	fresh, created, err := b.DeclareLink(ctx, "me", spec)
+	fresh, created, err := b.DeclareLink(ctx, "me", declared)
 	require.NoError(t, err)
 	require.True(t, created)
 	require.Greater(t, fresh.ID, link.ID)
 
-	b.exchange("wide", commands.Headers)
+	b.exchange("wide", spec.Headers)
 	text := make([]string, 500) // incompressible text
 	for i := range text {
 		text[i] = rand.Text()
 	}
-	wide := commands.Match{Headers: json.RawMessage(`{"a":"` + strings.Join(text, "") + `"}`)}
+	wide := spec.Match{Headers: json.RawMessage(`{"a":"` + strings.Join(text, "") + `"}`)}
 	b.link("wide", "q", wide)
-	_, created, err = b.DeclareLink(ctx, "", commands.LinkSpec{Source: "wide", Target: "q", Match: wide})
+	_, created, err = b.DeclareLink(ctx, "", spec.LinkSpec{Source: "wide", Target: "q", Match: wide})
 	require.NoError(t, err)
 	require.False(t, created)
 
 	events := b.linkEvents()
 	require.Len(t, events, 5)
-	declared := events[0]
-	require.NotEmpty(t, declared["declared_at"])
-	require.NotZero(t, declared["source_id"])
-	require.NotZero(t, declared["target_id"])
+	event := events[0]
+	require.NotEmpty(t, event["declared_at"])
+	require.NotZero(t, event["source_id"])
+	require.NotZero(t, event["target_id"])
 	for _, field := range []string{"declared_at", "source_id", "target_id"} {
-		delete(declared, field)
+		delete(event, field)
 	}
 	require.Equal(t, map[string]any{
 		"kind": "link.declared", "channel": "e", "version": 1.0, "actor": "me", "id": float64(link.ID), "source": "e", "target": "q",
@@ -130,49 +131,49 @@ func TestLinks(t *testing.T) {
 func TestLinksRefused(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("direct", commands.Direct)
-	b.exchange("fanout", commands.Fanout)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("r", commands.Standard, commands.PolicyPatch{})
-	headers := func(text, mode string) commands.Match {
-		return commands.Match{Type: commands.MatchHeaders, Headers: json.RawMessage(text), Mode: mode}
+	b.exchange("direct", spec.Direct)
+	b.exchange("fanout", spec.Fanout)
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("r", spec.Standard, commands.PolicyPatch{})
+	headers := func(text, mode string) spec.Match {
+		return spec.Match{Type: spec.MatchHeaders, Headers: json.RawMessage(text), Mode: mode}
 	}
-	for field, specs := range map[string][]commands.LinkSpec{
+	for field, specs := range map[string][]spec.LinkSpec{
 		"source": {{Source: "..", Target: "q"}},
 		"match.type": {
 			{Source: "direct", Target: "q", Match: topic("a")},
 			{Source: "fanout", Target: "q", Match: topic("a")},
-			{Source: "q", Target: "r", Match: commands.Match{Type: "regex"}},
+			{Source: "q", Target: "r", Match: spec.Match{Type: "regex"}},
 		},
 		"match.pattern": {
 			{Source: "direct", Target: "q"},
-			{Source: "fanout", Target: "q", Match: commands.Match{Pattern: new("a")}},
-			{Source: "q", Target: "r", Match: commands.Match{Type: commands.MatchTopic}},
-			{Source: "q", Target: "r", Match: commands.Match{Type: commands.MatchAll, Pattern: new("a")}},
-			{Source: "q", Target: "r", Match: commands.Match{Pattern: new("a"), Headers: json.RawMessage(`{"a":1}`)}},
+			{Source: "fanout", Target: "q", Match: spec.Match{Pattern: new("a")}},
+			{Source: "q", Target: "r", Match: spec.Match{Type: spec.MatchTopic}},
+			{Source: "q", Target: "r", Match: spec.Match{Type: spec.MatchAll, Pattern: new("a")}},
+			{Source: "q", Target: "r", Match: spec.Match{Pattern: new("a"), Headers: json.RawMessage(`{"a":1}`)}},
 			{Source: "q", Target: "r", Match: topic("a\x00")},
-			{Source: "direct", Target: "q", Match: commands.Match{Type: commands.MatchUnmatched, Pattern: new("a")}},
+			{Source: "direct", Target: "q", Match: spec.Match{Type: spec.MatchUnmatched, Pattern: new("a")}},
 		},
 		"match.headers": {
-			{Source: "q", Target: "r", Match: commands.Match{Type: commands.MatchHeaders}},
+			{Source: "q", Target: "r", Match: spec.Match{Type: spec.MatchHeaders}},
 			{Source: "q", Target: "r", Match: headers(`{"a":1,"a":2}`, "")},
 			{Source: "q", Target: "r", Match: headers(`[1]`, "")},
 			{Source: "q", Target: "r", Match: headers(`{`, "")},
-			{Source: "q", Target: "r", Match: commands.Match{Type: commands.MatchAll, Headers: json.RawMessage(`{"a":1}`)}},
+			{Source: "q", Target: "r", Match: spec.Match{Type: spec.MatchAll, Headers: json.RawMessage(`{"a":1}`)}},
 		},
 		"match.mode": {
 			{Source: "q", Target: "r", Match: headers(`{"a":1}`, "some")},
-			{Source: "q", Target: "r", Match: commands.Match{Mode: commands.AnyHeader}},
+			{Source: "q", Target: "r", Match: spec.Match{Mode: spec.AnyHeader}},
 		},
 	} {
 		for _, spec := range specs {
 			require.Equal(t, field, b.refused(eventstore.InvalidField, spec).Field, "%+v", spec)
 		}
 	}
-	b.refused(eventstore.KeyTooLong, commands.LinkSpec{Source: "q", Target: "r", RewriteKey: new(strings.Repeat("x", 256))})
-	b.refused(eventstore.KeyTooLong, commands.LinkSpec{Source: "q", Target: "r", Match: topic(strings.Repeat("x", 256))})
-	require.Equal(t, "source", b.refused(eventstore.ChannelNotFound, commands.LinkSpec{Source: "nope", Target: "q"}).Field)
-	require.Equal(t, "target", b.refused(eventstore.ChannelNotFound, commands.LinkSpec{Source: "q", Target: "nope"}).Field)
+	b.refused(eventstore.KeyTooLong, spec.LinkSpec{Source: "q", Target: "r", RewriteKey: new(strings.Repeat("x", 256))})
+	b.refused(eventstore.KeyTooLong, spec.LinkSpec{Source: "q", Target: "r", Match: topic(strings.Repeat("x", 256))})
+	require.Equal(t, "source", b.refused(eventstore.ChannelNotFound, spec.LinkSpec{Source: "nope", Target: "q"}).Field)
+	require.Equal(t, "target", b.refused(eventstore.ChannelNotFound, spec.LinkSpec{Source: "q", Target: "nope"}).Field)
 	require.Empty(t, b.linkEvents())
 
 	// The database checks what callers of SQL pass.
@@ -203,18 +204,18 @@ func TestLinkCyclesAreRefused(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, q := range []string{"a", "b", "c"} {
-		b.declare(q, commands.Standard, commands.PolicyPatch{})
+		b.declare(q, spec.Standard, commands.PolicyPatch{})
 	}
-	b.exchange("e", commands.Fanout)
-	e := b.refused(eventstore.LinkCycle, commands.LinkSpec{Source: "a", Target: "a"})
+	b.exchange("e", spec.Fanout)
+	e := b.refused(eventstore.LinkCycle, spec.LinkSpec{Source: "a", Target: "a"})
 	require.Equal(t, "target", e.Field)
 	require.Contains(t, e.Message, "a -> a")
-	b.link("a", "b", commands.Match{})
-	require.Contains(t, b.refused(eventstore.LinkCycle, commands.LinkSpec{Source: "b", Target: "a"}).Message, "b -> a -> b")
-	link, _, err := b.DeclareLink(ctx, "", commands.LinkSpec{Source: "b", Target: "e", Enabled: new(false)})
+	b.link("a", "b", spec.Match{})
+	require.Contains(t, b.refused(eventstore.LinkCycle, spec.LinkSpec{Source: "b", Target: "a"}).Message, "b -> a -> b")
+	link, _, err := b.DeclareLink(ctx, "", spec.LinkSpec{Source: "b", Target: "e", Enabled: new(false)})
 	require.NoError(t, err)
-	b.link("e", "c", commands.Match{})
-	spec := commands.LinkSpec{Source: "c", Target: "a", Match: topic("never")}
+	b.link("e", "c", spec.Match{})
+	spec := spec.LinkSpec{Source: "c", Target: "a", Match: topic("never")}
 	require.Contains(t, b.refused(eventstore.LinkCycle, spec).Message, "c -> a -> b -> e -> c")
 	require.NoError(t, b.DeleteLink(ctx, "", link.ID))
 	_, _, err = b.DeclareLink(ctx, "", spec)
@@ -225,23 +226,23 @@ func TestLinkCyclesAreRefused(t *testing.T) {
 func TestLinksKeepOrder(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("s", commands.Standard, commands.PolicyPatch{})
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
-	b.declare("g", commands.FIFO, commands.PolicyPatch{})
-	b.exchange("x", commands.Fanout)
-	b.exchange("y", commands.Fanout)
-	e := b.refused(eventstore.OrderLost, commands.LinkSpec{Source: "s", Target: "f"})
+	b.declare("s", spec.Standard, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
+	b.declare("g", spec.FIFO, commands.PolicyPatch{})
+	b.exchange("x", spec.Fanout)
+	b.exchange("y", spec.Fanout)
+	e := b.refused(eventstore.OrderLost, spec.LinkSpec{Source: "s", Target: "f"})
 	require.Equal(t, "target", e.Field)
 	require.Contains(t, e.Message, "s -> f")
-	b.link("f", "g", commands.Match{})
-	b.link("y", "f", commands.Match{})
-	b.link("x", "y", commands.Match{})
-	require.Contains(t, b.refused(eventstore.OrderLost, commands.LinkSpec{Source: "s", Target: "x", Enabled: new(false)}).Message,
+	b.link("f", "g", spec.Match{})
+	b.link("y", "f", spec.Match{})
+	b.link("x", "y", spec.Match{})
+	require.Contains(t, b.refused(eventstore.OrderLost, spec.LinkSpec{Source: "s", Target: "x", Enabled: new(false)}).Message,
 		"s -> x -> y -> f")
-	b.declare("t", commands.Standard, commands.PolicyPatch{})
-	b.exchange("z", commands.Fanout)
-	b.link("t", "z", commands.Match{})
-	require.Contains(t, b.refused(eventstore.OrderLost, commands.LinkSpec{Source: "z", Target: "x"}).Message, "t -> z -> x -> y -> f")
+	b.declare("t", spec.Standard, commands.PolicyPatch{})
+	b.exchange("z", spec.Fanout)
+	b.link("t", "z", spec.Match{})
+	require.Contains(t, b.refused(eventstore.OrderLost, spec.LinkSpec{Source: "z", Target: "x"}).Message, "t -> z -> x -> y -> f")
 
 	// Dead letters are unordered, so they must not be routed to a FIFO queue.
 	to := func(name string) commands.PolicyPatch { return commands.PolicyPatch{DeadLetterTo: &name} }
@@ -251,11 +252,11 @@ func TestLinksKeepOrder(t *testing.T) {
 		require.Equal(t, "deadLetterTo", refusal(t, err).Field)
 		require.Contains(t, refusal(t, err).Message, way)
 	}
-	b.exchange("dead", commands.Fanout)
-	b.declare("u", commands.FIFO, to("dead"))
-	require.Contains(t, b.refused(eventstore.OrderLost, commands.LinkSpec{Source: "dead", Target: "y"}).Message,
+	b.exchange("dead", spec.Fanout)
+	b.declare("u", spec.FIFO, to("dead"))
+	require.Contains(t, b.refused(eventstore.OrderLost, spec.LinkSpec{Source: "dead", Target: "y"}).Message,
 		"u -> (dead letters) dead -> y -> f")
-	b.link("dead", "s", commands.Match{})
+	b.link("dead", "s", spec.Match{})
 }
 
 // Two declarations at the same time would make a cycle together: one is refused.
@@ -265,7 +266,7 @@ func TestLinkRaces(t *testing.T) {
 	const channels = 6
 	name := func(i int) string { return fmt.Sprint("q", i%channels) }
 	for i := range channels {
-		b.declare(name(i), commands.Standard, commands.PolicyPatch{})
+		b.declare(name(i), spec.Standard, commands.PolicyPatch{})
 	}
 	var (
 		wait    sync.WaitGroup
@@ -274,7 +275,7 @@ func TestLinkRaces(t *testing.T) {
 	)
 	for i := range channels {
 		wait.Go(func() {
-			_, _, errs[i] = b.DeclareLink(ctx, "", commands.LinkSpec{Source: name(i), Target: name(i + 1)})
+			_, _, errs[i] = b.DeclareLink(ctx, "", spec.LinkSpec{Source: name(i), Target: name(i + 1)})
 		})
 	}
 	wait.Wait()
@@ -287,11 +288,11 @@ func TestLinkRaces(t *testing.T) {
 	}
 	require.Equal(t, 1, refusals)
 
-	b.exchange("e", commands.Topic)
+	b.exchange("e", spec.Topic)
 	for i := range created {
 		wait.Go(func() {
 			var err error
-			_, created[i], err = b.DeclareLink(ctx, "", commands.LinkSpec{Source: "e", Target: "q0", Match: topic("a.b")})
+			_, created[i], err = b.DeclareLink(ctx, "", spec.LinkSpec{Source: "e", Target: "q0", Match: topic("a.b")})
 			if err != nil {
 				t.Error(err)
 			}
@@ -312,19 +313,19 @@ func TestLinkRaces(t *testing.T) {
 func TestLinkChangeHeldOpen_Long(t *testing.T) {
 	t.Parallel()
 	b := setupOwn(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("r", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("r", spec.Standard, commands.PolicyPatch{})
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
 	var link int
 	require.NoError(t, tx.QueryRow(ctx, `select (d.link).id from leat.declare_link('q', 'r') d`).Scan(&link))
 	start := time.Now()
-	b.refused(eventstore.Busy, commands.LinkSpec{Source: "r", Target: "q"})
+	b.refused(eventstore.Busy, spec.LinkSpec{Source: "r", Target: "q"})
 	require.Less(t, time.Since(start), timeout)
 	_, err = tx.Exec(ctx, `select leat.alter_link($1, '{"enabled": false}')`, link)
 	require.NoError(t, err)
 	_, err = tx.Exec(ctx, `select leat.delete_link($1)`, link)
 	require.NoError(t, err)
 	require.NoError(t, tx.Rollback(ctx))
-	b.link("r", "q", commands.Match{})
+	b.link("r", "q", spec.Match{})
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -25,9 +26,9 @@ func (b broker) publishMixed(channel string, n int) {
 func TestMixedRunsKeepTheirKeys(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.exchange("x", commands.Fanout)
-	b.link("x", "q", commands.Match{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.exchange("x", spec.Fanout)
+	b.link("x", "q", spec.Match{})
 	b.publishMixed("q", 100)
 	b.publishMixed("x", 100)
 	require.Equal(t, []string{"4"}, texts(t, b.pool, `select count(*)::text from leat.queue_runs`))
@@ -60,7 +61,7 @@ func TestMixedRunsKeepTheirKeys(t *testing.T) {
 func TestKeyConcurrencyCountsMixedRuns(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishMixed("q", 40)
 	b.receive("q", 7)
 	exec(t, b.pool, `select leat_core.alter_channel('q', '{"key_concurrency": 1}', 'test')`)
@@ -72,8 +73,8 @@ func TestKeyConcurrencyCountsMixedRuns(t *testing.T) {
 func TestRebuildMixesRuns_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("by-key", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("by-key", spec.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
 	b.publishMixed("q", 200)
 	b.publishMixed("by-key", 20)
 	exec(t, b.pool, `select leat_core.rebuild_views()`)
@@ -88,7 +89,7 @@ func TestRebuildMixesRuns_Long(t *testing.T) {
 func TestPurgeMeetsASplitOfMixedRuns(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishMixed("q", 10)
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)

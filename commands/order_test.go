@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // A consumer of a standard queue gets the messages in the order of their publishing, whatever
@@ -19,11 +20,11 @@ import (
 func TestOrderOfAStandardQueue_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("x", commands.Fanout)
+	b.exchange("x", spec.Fanout)
 	for _, queue := range []string{"plain", "same key", "mortal", "copies"} {
-		b.declare(queue, commands.Standard, commands.PolicyPatch{})
+		b.declare(queue, spec.Standard, commands.PolicyPatch{})
 	}
-	b.link("x", "copies", commands.Match{})
+	b.link("x", "copies", spec.Match{})
 	for queue, to := range map[string]string{"plain": "plain", "same key": "same key", "mortal": "mortal", "copies": "x"} {
 		t.Run(queue, func(t *testing.T) {
 			t.Parallel()
@@ -81,7 +82,7 @@ func TestOrderOfAStandardQueue_Long(t *testing.T) {
 func TestOrderOfALatePublish(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	queue := b.declare("q", commands.Standard, commands.PolicyPatch{})
+	queue := b.declare("q", spec.Standard, commands.PolicyPatch{})
 	late := begin(t, b.pool, `select leat.publish('q', 'first')`)
 	b.publishTexts("q", "", "other")
 	b.ack("q", b.receive("q", 1)...)
@@ -95,11 +96,11 @@ func TestOrderOfALatePublish(t *testing.T) {
 func TestPublishedTo(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("x", commands.Fanout)
-	b.exchange("y", commands.Fanout)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.link("x", "y", commands.Match{})
-	b.link("y", "q", commands.Match{})
+	b.exchange("x", spec.Fanout)
+	b.exchange("y", spec.Fanout)
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.link("x", "y", spec.Match{})
+	b.link("y", "q", spec.Match{})
 	b.publishTexts("x", "", "1")
 	b.publishTexts("q", "", "2", "3")
 	b.publishTexts("y", "", strings.Repeat("large", 10_000))

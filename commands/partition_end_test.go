@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -29,7 +30,7 @@ func TestG2G4PartitionsEndUnderLoad_Long(t *testing.T) {
 	pool := dbtest.NewYoung(t)
 	dbtest.Partitions(t, pool, size)
 	brokers := []broker{serve(t, pool, commands.Config{}), serve(t, pool, commands.Config{})}
-	brokers[0].declare("f", commands.FIFO, commands.PolicyPatch{})
+	brokers[0].declare("f", spec.FIFO, commands.PolicyPatch{})
 
 	var ended atomic.Int64
 	wanted := int64(dbtest.Rounds(6, 60))

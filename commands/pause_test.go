@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // A paused queue delivers no messages, on any broker or to SQL callers. All other commands still work. Waiting polls
@@ -20,7 +21,7 @@ func TestPausedQueue(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, reason, c.Policy.Paused)
 	}
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		b.declare(mode, mode, commands.PolicyPatch{})
 		b.publishTexts(mode, "a", "1", "2")
 		before := b.receive(mode, 1)
@@ -42,6 +43,6 @@ func TestPausedQueue(t *testing.T) {
 	}
 	require.Equal(t, []string{"ann the bank is down", "ann ", "ann the bank is down", "ann "},
 		texts(t, b.pool, `select actor || ' ' || (data ->> 'paused') from leat.events where kind = 'channel.altered' order by position`))
-	_, err := b.AlterChannel(ctx, "", commands.FIFO, commands.PolicyPatch{Paused: new("\x00")})
+	_, err := b.AlterChannel(ctx, "", spec.FIFO, commands.PolicyPatch{Paused: new("\x00")})
 	require.Equal(t, "paused", refusal(t, err).Field)
 }

@@ -7,14 +7,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // The outcome of a receipt is read from the batch events of its queue. The cost must not
 // depend on how much other queues have written since.
 func TestReceiptFateReadsItsQueue_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
-	b.declare("quiet", commands.Standard, commands.PolicyPatch{})
-	b.declare("busy", commands.Standard, commands.PolicyPatch{})
+	b.declare("quiet", spec.Standard, commands.PolicyPatch{})
+	b.declare("busy", spec.Standard, commands.PolicyPatch{})
 	write := func(queues ...string) {
 		_, err := b.pool.Exec(ctx, `
 			insert into leat.events (kind, channel_id, message_ids)

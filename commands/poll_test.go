@@ -13,13 +13,14 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
 func TestG8BadPolls(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	cases := map[string]struct {
 		req   commands.PollRequest
 		code  eventstore.Code
@@ -52,7 +53,7 @@ func TestFirstDeliveryIsAttemptOne(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	before := time.Now().Add(-time.Minute)
 	ids := b.publish("q", commands.Message{RoutingKey: "k", Payload: []byte("x"), Priority: 3})
 	got := b.poll(commands.PollRequest{Queue: "q", Consumer: "c", Lease: time.Hour})
@@ -72,7 +73,7 @@ func TestFirstDeliveryIsAttemptOne(t *testing.T) {
 func TestPollWaitsAndIsWoken(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	start := time.Now()
 	require.Empty(t, b.poll(commands.PollRequest{Queue: "q", Wait: 50 * time.Millisecond}))
 	require.GreaterOrEqual(t, time.Since(start), 50*time.Millisecond)
@@ -110,7 +111,7 @@ func TestFallbackPollFindsMessages(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	quickest := timeout // of several, because one of them may include a stall of the machine
 	for range 3 {
 		got := make(chan []commands.Delivery)
@@ -129,7 +130,7 @@ func TestWake(t *testing.T) {
 	t.Parallel()
 	notifier := eventstore.NewNotifier(eventstore.NotifierConfig{})
 	b := serve(t, dbtest.Borrow(t), commands.Config{Notifier: notifier})
-	c := b.declare("q", commands.Standard, commands.PolicyPatch{})
+	c := b.declare("q", spec.Standard, commands.PolicyPatch{})
 	for name, wake := range map[string]func(){
 		"channel": func() { notifier.Heard(c.ID, 999) },
 		"all":     func() { notifier.Heard(eventstore.AnyChannel) },
@@ -154,7 +155,7 @@ func TestNotifierHears(t *testing.T) {
 		}
 	})
 	b := serve(t, dbtest.Borrow(t), commands.Config{Notifier: notifier})
-	c := b.declare("q", commands.Standard, commands.PolicyPatch{})
+	c := b.declare("q", spec.Standard, commands.PolicyPatch{})
 	heard := func() {
 		t.Helper()
 		select {
@@ -176,7 +177,7 @@ func TestNotifierHears(t *testing.T) {
 
 func TestPollFilters(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
@@ -206,7 +207,7 @@ func TestPollFilters(t *testing.T) {
 func TestPollsShareClaims(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	var (
 		wg   sync.WaitGroup
 		mu   sync.Mutex
@@ -248,7 +249,7 @@ func TestPollsShareClaims(t *testing.T) {
 // If a poll is cancelled while the broker is leasing messages for it, none of them stays leased to it.
 func TestPollAbandoned(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
@@ -283,14 +284,14 @@ func TestHigherPrioritiesComeFirst(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	for _, p := range []int{0, 5, 9, 3} {
 		b.publish("q", commands.Message{Payload: fmt.Append(nil, p, "a"), Priority: p}, commands.Message{Payload: fmt.Append(nil, p, "b"), Priority: p})
 	}
 	require.Equal(t, []string{"9a", "9b", "5a"}, payloads(b.poll(commands.PollRequest{Queue: "q", Max: 3})))
 	require.Equal(t, []string{"5b", "3a", "3b", "0a", "0b"}, payloads(b.poll(commands.PollRequest{Queue: "q"})))
 
-	b.declare("aged", commands.Standard, commands.PolicyPatch{PriorityAgeing: new(10 * time.Millisecond)})
+	b.declare("aged", spec.Standard, commands.PolicyPatch{PriorityAgeing: new(10 * time.Millisecond)})
 	low := b.publish("aged", commands.Message{Payload: []byte("low")})
 	require.Eventually(t, func() bool {
 		b.publish("aged", commands.Message{Payload: []byte("high"), Priority: 9})
@@ -304,9 +305,9 @@ func TestPriorityAgeingAppliesToCopies(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("from", commands.Standard, commands.PolicyPatch{})
-	b.declare("aged", commands.Standard, commands.PolicyPatch{PriorityAgeing: new(10 * time.Millisecond)})
-	_, _, err := b.DeclareLink(ctx, "test", commands.LinkSpec{Source: "from", Target: "aged"})
+	b.declare("from", spec.Standard, commands.PolicyPatch{})
+	b.declare("aged", spec.Standard, commands.PolicyPatch{PriorityAgeing: new(10 * time.Millisecond)})
+	_, _, err := b.DeclareLink(ctx, "test", spec.LinkSpec{Source: "from", Target: "aged"})
 	require.NoError(t, err)
 	b.publish("from", commands.Message{Payload: []byte("low")}, commands.Message{Payload: []byte("low too")})
 	require.Eventually(t, func() bool {
@@ -320,7 +321,7 @@ func TestPriorityAgeingAppliesToCopies(t *testing.T) {
 func TestPollBoundsForgetNothing_Long(t *testing.T) {
 	t.Parallel()
 	periodic(t)
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
@@ -378,7 +379,7 @@ func TestRolledBack(t *testing.T) {
 	_, err := b.Poll(ctx, commands.PollRequest{Queue: "q", Max: 1})
 	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
 
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "", "1", "2", "3", "4", "5")
 	got := b.poll(commands.PollRequest{Queue: "q"})
 	rollback(func(tx pgx.Tx) {

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // G5: a circuit breaker never uses a non-retryable dead letter as its probe. Only a user can recover
@@ -14,7 +15,7 @@ import (
 func TestG5NonRetryableIsNoProbe(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{
+	b.declare("f", spec.FIFO, commands.PolicyPatch{
 		NonRetryable: new([]string{"Declined"}), Circuit: commands.CircuitPatch{CoolDown: new(time.Millisecond)},
 	})
 	decline := func() {

@@ -8,6 +8,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 func TestProcessingTimeout(t *testing.T) {
@@ -33,7 +34,7 @@ func TestProcessingTimeout(t *testing.T) {
 	}
 
 	t.Run("bounds claims and extensions", func(t *testing.T) {
-		b.declare("bound", commands.Standard, commands.PolicyPatch{ProcessingTimeout: new(time.Hour)})
+		b.declare("bound", spec.Standard, commands.PolicyPatch{ProcessingTimeout: new(time.Hour)})
 		b.publishTexts("bound", "", "long", "short")
 		long := b.poll(commands.PollRequest{Queue: "bound", Max: 1, Lease: 24 * time.Hour})[0]
 		require.WithinDuration(t, long.PublishedAt.Add(time.Hour), long.LeaseUntil, timeout)
@@ -52,7 +53,7 @@ func TestProcessingTimeout(t *testing.T) {
 	})
 
 	t.Run("leaves the lease that follows a slow commit", func(t *testing.T) {
-		b.declare("slow", commands.Standard, commands.PolicyPatch{ProcessingTimeout: new(time.Hour)})
+		b.declare("slow", spec.Standard, commands.PolicyPatch{ProcessingTimeout: new(time.Hour)})
 		b.publishTexts("slow", "", "late")
 		d := b.poll(commands.PollRequest{Queue: "slow", Lease: 10 * time.Minute})[0]
 		backdate(d)
@@ -78,7 +79,7 @@ func TestProcessingTimeout(t *testing.T) {
 	})
 
 	t.Run("ends an attempt that began before it was set", func(t *testing.T) {
-		b.declare("late", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour), Retry: slowRetry})
+		b.declare("late", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour), Retry: slowRetry})
 		b.publishTexts("late", "", "hung")
 		d := b.receive("late", 1)[0]
 		_, err := b.AlterChannel(ctx, "test", "late", commands.PolicyPatch{ProcessingTimeout: new(100 * time.Millisecond)})
@@ -97,7 +98,7 @@ func TestProcessingTimeout(t *testing.T) {
 			"retries_exhausted": {MaxDeliveries: new(1)}, "non_retryable": {NonRetryable: &[]string{"ProcessingTimeout"}},
 		} {
 			policy.ProcessingTimeout = new(100 * time.Millisecond)
-			b.declare(queue, commands.Standard, policy)
+			b.declare(queue, spec.Standard, policy)
 			b.publishTexts(queue, "", "hung")
 			b.poll(commands.PollRequest{Queue: queue})
 			b.waitStates(queue, "dead:1")
@@ -106,7 +107,7 @@ func TestProcessingTimeout(t *testing.T) {
 	})
 
 	t.Run("is not the reason of an earlier end", func(t *testing.T) {
-		b.declare("early", commands.Standard, commands.PolicyPatch{ProcessingTimeout: new(time.Hour), Retry: slowRetry})
+		b.declare("early", spec.Standard, commands.PolicyPatch{ProcessingTimeout: new(time.Hour), Retry: slowRetry})
 		b.publishTexts("early", "", "lost")
 		b.poll(commands.PollRequest{Queue: "early", Lease: 100 * time.Millisecond})
 		b.waitStates("early", "delayed:1")
@@ -114,7 +115,7 @@ func TestProcessingTimeout(t *testing.T) {
 	})
 
 	t.Run("spares prefetched messages, which do not overtake", func(t *testing.T) {
-		b.declare("keyed", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour), ProcessingTimeout: new(time.Hour), Retry: slowRetry})
+		b.declare("keyed", spec.FIFO, commands.PolicyPatch{Lease: new(time.Hour), ProcessingTimeout: new(time.Hour), Retry: slowRetry})
 		b.publishTexts("keyed", "a", "hung", "behind")
 		b.publishTexts("keyed", "b", "other")
 		c := b.consume(commands.ConsumeRequest{Queue: "keyed", Prefetch: 3})
@@ -153,7 +154,7 @@ func TestProcessingTimeout(t *testing.T) {
 func TestConsumerPausedDuringAnEmptyClaim(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 10})
 	func() {
 		defer b.HoldClaims()()

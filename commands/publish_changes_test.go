@@ -15,14 +15,15 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // A message is stored the same alone, in a batch and in a caller's transaction.
 func TestPublishStoresTheSame(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("standard", commands.Standard, commands.PolicyPatch{})
-	b.declare("fifo", commands.FIFO, commands.PolicyPatch{})
+	b.declare("standard", spec.Standard, commands.PolicyPatch{})
+	b.declare("fifo", spec.FIFO, commands.PolicyPatch{})
 	b.stream("stream", commands.PolicyPatch{})
 	for _, channel := range []string{"standard", "fifo", "stream"} {
 		for i, m := range []commands.Message{
@@ -57,7 +58,7 @@ func TestPublishStoresTheSame(t *testing.T) {
 // channel is deleted and declared again. No message is lost, or stored in a deleted channel.
 func TestPublishMeetsChanges_Long(t *testing.T) {
 	periodic(t)
-	for _, kind := range []string{commands.Queue, commands.Stream} {
+	for _, kind := range []string{spec.Queue, spec.Stream} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
 			testPublishMeetsChanges(t, commands.ChannelSpec{Name: "q", Kind: kind})
@@ -65,14 +66,14 @@ func TestPublishMeetsChanges_Long(t *testing.T) {
 	}
 }
 
-func testPublishMeetsChanges(t *testing.T, spec commands.ChannelSpec) {
+func testPublishMeetsChanges(t *testing.T, declared commands.ChannelSpec) {
 	b := setup(t)
 	declare := func() {
-		_, _, err := b.DeclareChannel(ctx, "", spec)
+		_, _, err := b.DeclareChannel(ctx, "", declared)
 		require.NoError(t, err)
 	}
 	other := serve(t, b.pool, commands.Config{})
-	b.declare("r", commands.Standard, commands.PolicyPatch{})
+	b.declare("r", spec.Standard, commands.PolicyPatch{})
 	declare()
 
 	var (
@@ -118,7 +119,7 @@ func testPublishMeetsChanges(t *testing.T, spec commands.ChannelSpec) {
 	}
 	change.Add(1)
 	for range 3 {
-		link, _, err := b.DeclareLink(ctx, "", commands.LinkSpec{Source: "q", Target: "r"})
+		link, _, err := b.DeclareLink(ctx, "", spec.LinkSpec{Source: "q", Target: "r"})
 		require.NoError(t, err)
 		linked.Store(true)
 		settled()
@@ -144,11 +145,11 @@ func testPublishMeetsChanges(t *testing.T, spec commands.ChannelSpec) {
 func TestOldSnapshotMeetsChanges(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("copies", commands.Standard, commands.PolicyPatch{})
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	b.declare("copies", spec.Standard, commands.PolicyPatch{})
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		for name, change := range map[string]func(){
 			"deleted": func() { require.NoError(t, b.DeleteChannel(ctx, "", "q", true)) },
-			"linked":  func() { b.link("q", "copies", commands.Match{}) },
+			"linked":  func() { b.link("q", "copies", spec.Match{}) },
 		} {
 			for _, publish := range []string{`select leat.publish('q', 'x')`, `select leat.publish('q', 'x', dedup_id => 'general')`} {
 				b.declare("q", mode, commands.PolicyPatch{})

@@ -15,14 +15,15 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // G8: bad input gets a code, a field and an index. Nothing is stored.
 func TestG8BadMessages(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	cases := map[string]struct {
 		message commands.Message
 		code    eventstore.Code
@@ -70,8 +71,8 @@ func TestG8BadMessages(t *testing.T) {
 func TestG8BadBatches(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	cases := map[string]struct {
 		req  commands.PublishRequest
 		code eventstore.Code
@@ -116,7 +117,7 @@ func bad(n int) []commands.Message {
 func TestPublishPartial(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publish("q", commands.Message{Payload: []byte("first"), DedupID: "d"})
 	res, err := b.Publish(ctx, commands.PublishRequest{Channel: "q", Partial: true, Messages: []commands.Message{
 		{Payload: []byte("a")},
@@ -142,7 +143,7 @@ func TestPublishPartial(t *testing.T) {
 func TestPublishPartialAllBad(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	res, err := b.Publish(ctx, commands.PublishRequest{Channel: "q", Partial: true, Messages: bad(3)})
 	require.NoError(t, err)
 	for _, m := range res.Messages {
@@ -155,7 +156,7 @@ func TestPublishPartialAllBad(t *testing.T) {
 func TestDedupTellsFieldsApart(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	same := []commands.Message{
 		{RoutingKey: "k", ContentType: "t", Payload: []byte("{}x")},
 		{RoutingKey: "k", ContentType: "t|{}", Payload: []byte("x")},
@@ -189,7 +190,7 @@ func TestConcurrentDuplicatesGetOneID(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	var (
 		wg    sync.WaitGroup
 		mu    sync.Mutex
@@ -234,7 +235,7 @@ func TestPayloadBytesSurvive(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	all := make([]byte, 256)
 	for i := range all {
 		all[i] = byte(i)
@@ -273,7 +274,7 @@ func TestPayloadBytesSurvive(t *testing.T) {
 func TestPublishWaitsForHeldKey(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
 	_, err = b.PublishTx(ctx, tx, commands.PublishRequest{Channel: "f", Messages: []commands.Message{{RoutingKey: "k", Payload: []byte("1")}}})
@@ -301,7 +302,7 @@ func TestPublishWaitsForHeldKey(t *testing.T) {
 func TestPublishWaitsForHeldDedup(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	held := commands.PublishRequest{Channel: "q", Messages: []commands.Message{{Payload: []byte("1"), DedupID: "d"}}}
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
@@ -329,7 +330,7 @@ func TestDedupOutlivesBusyRepeat(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	failFast := serve(t, b.pool, commands.Config{PublishWait: 50 * time.Millisecond})
 	req := commands.PublishRequest{Channel: "f", Messages: []commands.Message{
 		{RoutingKey: "free", Payload: []byte("1"), DedupID: "1"}, {RoutingKey: "k", Payload: []byte("2"), DedupID: "2"},
@@ -360,7 +361,7 @@ func TestNoDuplicateOfRefused(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	b.publish("f", commands.Message{DedupID: "used", Payload: []byte("other")})
 	publish := func(requests []int, dedup ...string) (statuses string) {
 		n := len(requests)
@@ -385,7 +386,7 @@ func TestNoDuplicateOfRefused(t *testing.T) {
 func TestPublishGivesUpOnHeldKey(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	failFast := serve(t, b.pool, commands.Config{PublishWait: 50 * time.Millisecond})
 	req := commands.PublishRequest{Channel: "f", Messages: []commands.Message{{RoutingKey: "free"}, {RoutingKey: "k"}}}
 	tx, err := b.pool.Begin(ctx)
@@ -416,7 +417,7 @@ func TestPublishGivesUpOnHeldKey(t *testing.T) {
 func TestPublishBadItemFailsAlone(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publish("q", commands.Message{Payload: []byte("first"), DedupID: "d"})
 	var wg sync.WaitGroup
 	for i := range 200 {
@@ -439,7 +440,7 @@ func TestPublishToRedeclaredQueue(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	other := serve(t, b.pool, commands.Config{})
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	other.publishTexts("q", "", "x")
 	require.NoError(t, b.DeleteChannel(ctx, "test", "q", true))
 	_, err := other.Publish(ctx, commands.PublishRequest{Channel: "q", Messages: []commands.Message{{}}})
@@ -447,10 +448,10 @@ func TestPublishToRedeclaredQueue(t *testing.T) {
 	_, err = other.Poll(ctx, commands.PollRequest{Queue: "q", Max: 1})
 	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
 
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	other.publishTexts("q", "k", "1", "2")
 	require.NoError(t, b.DeleteChannel(ctx, "test", "q", true))
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	require.Empty(t, other.poll(commands.PollRequest{Queue: "q"}))
 	other.publishTexts("q", "k", "3")
 	require.Equal(t, []string{"3"}, payloads(other.poll(commands.PollRequest{Queue: "q"})))

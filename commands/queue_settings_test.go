@@ -9,6 +9,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // die makes dead letters of the next n messages.
@@ -24,12 +25,12 @@ func (b broker) die(queue string, n int) []commands.Delivery {
 func TestMessageTTL(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{MessageTTL: new(10 * time.Hour)})
-	b.declare("f", commands.FIFO, commands.PolicyPatch{MessageTTL: new(10 * time.Hour)})
-	b.declare("other", commands.Standard, commands.PolicyPatch{DeadLetterTo: new("q")})
-	b.exchange("x", commands.Fanout)
-	b.link("x", "q", commands.Match{})
-	b.link("x", "f", commands.Match{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{MessageTTL: new(10 * time.Hour)})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{MessageTTL: new(10 * time.Hour)})
+	b.declare("other", spec.Standard, commands.PolicyPatch{DeadLetterTo: new("q")})
+	b.exchange("x", spec.Fanout)
+	b.link("x", "q", spec.Match{})
+	b.link("x", "f", spec.Match{})
 	// hours returns when the messages of a queue expire, in hours from now.
 	hours := func(queue string) []string {
 		return texts(t, b.pool, `
@@ -79,10 +80,10 @@ func TestMessageTTL(t *testing.T) {
 func TestMaxPriority(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("dead", commands.Standard, commands.PolicyPatch{})
-	b.declare("q", commands.Standard, commands.PolicyPatch{MaxPriority: new(3), DeadLetterTo: new("dead")})
-	b.exchange("x", commands.Fanout)
-	b.link("x", "q", commands.Match{})
+	b.declare("dead", spec.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{MaxPriority: new(3), DeadLetterTo: new("dead")})
+	b.exchange("x", spec.Fanout)
+	b.link("x", "q", spec.Match{})
 	priorities := func(deliveries []commands.Delivery) (list []int) {
 		for _, d := range deliveries {
 			list = append(list, d.Priority)
@@ -114,7 +115,7 @@ func TestMaxPriority(t *testing.T) {
 func TestUnlimitedDeliveries(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{MaxDeliveries: new(0)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{MaxDeliveries: new(0)})
 	b.publish("q", commands.Message{})
 	for attempt := 1; attempt <= 50; attempt++ {
 		got := b.receive("q", 1)
@@ -134,7 +135,7 @@ func TestDropOldest(t *testing.T) {
 	b := setup(t)
 	policy := limit(2)
 	policy.Limit.Overflow = new(commands.DropOldest)
-	b.declare("q", commands.Standard, policy)
+	b.declare("q", spec.Standard, policy)
 	ids := b.publish("q", commands.Message{}, commands.Message{Priority: 9})
 	b.publishTexts("q", "", "1")
 	require.Equal(t, "ready:2", b.states("q"))
@@ -145,14 +146,14 @@ func TestDropOldest(t *testing.T) {
 	require.Equal(t, []string{"2", "3"}, payloads(b.receive("q", 2)))
 	require.Len(t, ids, 2)
 
-	b.declare("dead", commands.Standard, commands.PolicyPatch{})
+	b.declare("dead", spec.Standard, commands.PolicyPatch{})
 	b.alter(commands.PolicyPatch{DeadLetterTo: new("dead")})
 	b.publishTexts("q", "", "4", "5")
 	b.publishTexts("q", "", "6")
 	require.Equal(t, []string{"4"}, payloads(b.receive("dead", 1)))
 	b.verify()
 
-	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "f", Mode: commands.FIFO, Policy: policy})
+	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "f", Mode: spec.FIFO, Policy: policy})
 	require.Equal(t, eventstore.InvalidField, refusal(t, err).Code)
 	require.Equal(t, "limit.overflow", refusal(t, err).Field)
 }

@@ -8,6 +8,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 func TestRatesFollowChangesAndRefusals(t *testing.T) {
@@ -15,7 +16,7 @@ func TestRatesFollowChangesAndRefusals(t *testing.T) {
 	b := setup(t)
 	patch := commands.PolicyPatch{PublishRate: new(0.001), DeliveryRate: new(0.001)}
 	patch.Limit.Messages = new(int64(100))
-	b.declare("q", commands.Standard, patch)
+	b.declare("q", spec.Standard, patch)
 	require.Equal(t, eventstore.BatchTooLarge, b.tryPublish("q", "shop", 1000))
 	require.Empty(t, b.tryPublish("q", "shop", 50), "the refused batch was not charged")
 	require.Equal(t, eventstore.RateExceeded, b.tryPublish("q", "shop", 1))

@@ -15,6 +15,7 @@ import (
 	"leat/api"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -45,10 +46,10 @@ func (b broker) selected(req commands.RepublishRequest) (all []eventstore.Messag
 func TestRecallSelects(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("bills", commands.Standard, commands.PolicyPatch{})
-	b.declare("to", commands.Standard, commands.PolicyPatch{})
+	b.declare("bills", spec.Standard, commands.PolicyPatch{})
+	b.declare("to", spec.Standard, commands.PolicyPatch{})
 	b.exchange("shop", "fanout")
-	b.link("shop", "bills", commands.Match{})
+	b.link("shop", "bills", spec.Match{})
 	b.publish("bills", inTurns(3, 2)...)
 	origins := b.publish("shop", inTurns(200, 2)...) // the event of these copies is far from the first of them
 	dbtest.Age(t, b.pool, 3)
@@ -119,9 +120,9 @@ func TestRecallSelects(t *testing.T) {
 func TestRecallRunsAnOriginOnce(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.declare("bills", spec.Standard, commands.PolicyPatch{})
 	b.exchange("shop", "fanout")
-	b.link("shop", "bills", commands.Match{})
+	b.link("shop", "bills", spec.Match{})
 	b.publish("shop", inTurns(1, 1)...)
 	b.republish(commands.RepublishRequest{Source: "shop", Target: "shop"})
 	last := b.ackBills("v42", "v42")[1].MessageID
@@ -132,7 +133,7 @@ func TestRecallRunsAnOriginOnce(t *testing.T) {
 func TestRecallsAtOnce(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.declare("bills", spec.Standard, commands.PolicyPatch{})
 	b.publish("bills", inTurns(60, 3)...)
 	b.ack("bills", b.receive("bills", 60)...)
 	req := commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "consumer", Again: true, Rate: 200}
@@ -171,11 +172,11 @@ func TestRecallsAtOnce(t *testing.T) {
 func TestRecallWaitsForRoom(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("bills", commands.Standard, commands.PolicyPatch{})
-	b.declare("small", commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Bytes: new(int64(5)), Overflow: new(commands.DeadLetterOldest)}})
+	b.declare("bills", spec.Standard, commands.PolicyPatch{})
+	b.declare("small", spec.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Bytes: new(int64(5)), Overflow: new(commands.DeadLetterOldest)}})
 	b.publish("bills", inTurns(6, 1)...)
 	b.ack("bills", b.receive("bills", 6)...)
-	b.link("bills", "small", commands.Match{})
+	b.link("bills", "small", spec.Match{})
 	r, err := b.Republish(ctx, commands.RepublishRequest{Source: "bills", Target: "bills", Again: true, Wait: 100 * time.Millisecond})
 	require.Equal(t, eventstore.QueueFull, refusal(t, err).Code)
 	require.NotContains(t, err.Error(), "small", "the user may have no right on it")
@@ -194,7 +195,7 @@ func TestRecallWaitsForRoom(t *testing.T) {
 func TestRecallThatFits(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.declare("bills", spec.Standard, commands.PolicyPatch{})
 	b.publish("bills", inTurns(95, 1)...)
 	for i, c := range []struct {
 		limit, copies int64
@@ -202,7 +203,7 @@ func TestRecallThatFits(t *testing.T) {
 		full          string
 	}{{limit: 100, copies: 95}, {limit: 95, copies: 95, rate: 400}, {limit: 94, copies: 84, full: "wait"}} {
 		queue := fmt.Sprint("small-", i)
-		b.declare(queue, commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: &c.limit, Overflow: new(commands.DropOldest)}})
+		b.declare(queue, spec.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: &c.limit, Overflow: new(commands.DropOldest)}})
 		var reached map[string]commands.RepublishDestination
 		req := commands.RepublishRequest{Source: "bills", Target: queue, Again: true, Rate: c.rate, Wait: 100 * time.Millisecond}
 		req.DryRun, req.Reached = true, func(all map[string]commands.RepublishDestination) { reached = all }
@@ -224,8 +225,8 @@ func TestRecallThatFits(t *testing.T) {
 func TestRecallFitsOnlyWhileThereIsRoom(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("bills", commands.Standard, commands.PolicyPatch{})
-	b.declare("small", commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(100)), Overflow: new(commands.DropOldest)}})
+	b.declare("bills", spec.Standard, commands.PolicyPatch{})
+	b.declare("small", spec.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(100)), Overflow: new(commands.DropOldest)}})
 	b.publish("bills", inTurns(6, 1)...)
 	b.publish("small", inTurns(92, 1)...)
 	crowd := sync.OnceFunc(func() { b.publish("small", inTurns(4, 1)...) })
@@ -250,8 +251,8 @@ func TestRecallFitsOnlyWhileThereIsRoom(t *testing.T) {
 func TestLargeRecallEndsWithRoom(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("bills", commands.Standard, commands.PolicyPatch{})
-	b.declare("small", commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(20)), Overflow: new(commands.DropOldest)}})
+	b.declare("bills", spec.Standard, commands.PolicyPatch{})
+	b.declare("small", spec.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(20)), Overflow: new(commands.DropOldest)}})
 	b.publish("bills", inTurns(30, 1)...)
 	var consumed int64
 	_, err := b.Republish(ctx, commands.RepublishRequest{Source: "bills", Target: "small", Again: true, Progress: func(r eventstore.Republish) {
@@ -272,7 +273,7 @@ func TestRecallWaitsForARebuild_Long(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
-			b.declare("bills", commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(10)), Overflow: new(commands.DropOldest)}})
+			b.declare("bills", spec.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(10)), Overflow: new(commands.DropOldest)}})
 			b.publish("bills", inTurns(4, 1)...)
 			b.ack("bills", b.receive("bills", 4)...)
 			b.publish("bills", inTurns(8, 1)...)
@@ -329,9 +330,9 @@ func TestRecallKnowsOtherRuns(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.exchange("shop", "fanout")
-	b.declare("retry", commands.Standard, commands.PolicyPatch{DeadLetterTo: new("shop"), DeadLetterKeep: new(false)})
-	b.declare("bills", commands.Standard, commands.PolicyPatch{DeadLetterTo: new("retry"), DeadLetterKeep: new(false)})
-	b.link("shop", "bills", commands.Match{})
+	b.declare("retry", spec.Standard, commands.PolicyPatch{DeadLetterTo: new("shop"), DeadLetterKeep: new(false)})
+	b.declare("bills", spec.Standard, commands.PolicyPatch{DeadLetterTo: new("retry"), DeadLetterKeep: new(false)})
+	b.link("shop", "bills", spec.Match{})
 	b.publish("shop", inTurns(1, 1)...)
 	b.ackBills("v42")
 	req := commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "v42", Again: true}
@@ -353,9 +354,9 @@ func TestRecallKnowsOtherRuns(t *testing.T) {
 func TestRecallKnowsCorrections(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("bills", commands.Standard, commands.PolicyPatch{})
-	b.declare("shipping", commands.Standard, commands.PolicyPatch{})
-	b.link("bills", "shipping", commands.Match{})
+	b.declare("bills", spec.Standard, commands.PolicyPatch{})
+	b.declare("shipping", spec.Standard, commands.PolicyPatch{})
+	b.link("bills", "shipping", spec.Match{})
 	b.publish("bills", inTurns(2, 1)...)
 	b.ackBills("v42", "v42")
 	copies := b.receive("shipping", 2)
@@ -373,7 +374,7 @@ func TestRecallKnowsCorrections(t *testing.T) {
 func TestRecallIntoAStream(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.declare("bills", spec.Standard, commands.PolicyPatch{})
 	b.stream("audit", commands.PolicyPatch{})
 	b.publish("bills", inTurns(1, 1)...)
 	b.republish(whole("bills", "bills"))
@@ -389,7 +390,7 @@ func TestRecallIntoAStream(t *testing.T) {
 func TestRecallAcrossAGap(t *testing.T) {
 	t.Parallel()
 	b := serve(t, dbtest.NewYoung(t), commands.Config{})
-	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.declare("bills", spec.Standard, commands.PolicyPatch{})
 	var ids []eventstore.MessageID
 	for range 3 {
 		ids = append(ids, b.publish("bills", inTurns(1, 1)...)...)
@@ -420,8 +421,8 @@ func TestRecallAcrossAGap(t *testing.T) {
 func TestRecallMarks(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("graves", commands.Standard, commands.PolicyPatch{})
-	b.declare("bills", commands.Standard, commands.PolicyPatch{DeadLetterTo: new("graves")})
+	b.declare("graves", spec.Standard, commands.PolicyPatch{})
+	b.declare("bills", spec.Standard, commands.PolicyPatch{DeadLetterTo: new("graves")})
 	recall := func(req commands.RepublishRequest) eventstore.Republish {
 		req.Source, req.Target = "bills", "bills"
 		return b.republish(req)
@@ -450,7 +451,7 @@ func TestRecallMarks(t *testing.T) {
 // for each of many runs than for each of a few, and its pages do not read earlier ones.
 func TestRecallOfManyRuns_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
-	b.declare("bills", commands.Standard, commands.PolicyPatch{})
+	b.declare("bills", spec.Standard, commands.PolicyPatch{})
 	b.publish("bills", inTurns(50, 1)...)
 	blocks := func() int {
 		for _, conn := range b.pool.AcquireAllIdle(ctx) {

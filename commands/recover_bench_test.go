@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // Cost limits for recovering a million messages.
@@ -25,16 +26,16 @@ do $$ begin
     end loop;
 end $$`
 
-func BenchmarkRecoverStandard(b *testing.B) { benchRecover(b, commands.Standard, 1) }
+func BenchmarkRecoverStandard(b *testing.B) { benchRecover(b, spec.Standard, 1) }
 
-func BenchmarkRecoverFIFO(b *testing.B) { benchRecover(b, commands.FIFO, 10) }
+func BenchmarkRecoverFIFO(b *testing.B) { benchRecover(b, spec.FIFO, 10) }
 
-func BenchmarkRecoverOneFIFOKey(b *testing.B) { benchRecover(b, commands.FIFO, 1) }
+func BenchmarkRecoverOneFIFOKey(b *testing.B) { benchRecover(b, spec.FIFO, 1) }
 
 // Recovers messages that were dead-lettered one by one, between others, so that each has its own row in
 // leat.queue_runs.
 func BenchmarkRecoverScattered(b *testing.B) {
-	for mode, keys := range map[string]int{commands.Standard: 1, commands.FIFO: 1000} {
+	for mode, keys := range map[string]int{spec.Standard: 1, spec.FIFO: 1000} {
 		b.Run(mode, func(b *testing.B) {
 			x := newBench(b)
 			x.declare("q", mode, commands.PolicyPatch{})

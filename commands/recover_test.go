@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -71,7 +72,7 @@ func failures(r commands.DeadLettersResult) map[eventstore.MessageID]eventstore.
 
 func modes(t *testing.T, run func(t *testing.T, b broker)) {
 	t.Helper()
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
@@ -86,7 +87,7 @@ func modes(t *testing.T, run func(t *testing.T, b broker)) {
 func TestRecoverByID(t *testing.T) {
 	t.Parallel()
 	modes(t, func(t *testing.T, b broker) {
-		b.declare("other", commands.Standard, commands.PolicyPatch{})
+		b.declare("other", spec.Standard, commands.PolicyPatch{})
 		dead := b.makeDead("q", "k", "1", "2", "3", "4", "5")
 		elsewhere := b.makeDead("other", "k", "x")[0]
 		ready := b.publish("q", commands.Message{Payload: []byte("6"), RoutingKey: "k"})[0]
@@ -128,7 +129,7 @@ func ids(deliveries []commands.Delivery) []eventstore.MessageID {
 func TestG4RecoveredMessagesOfARunKeepTheirOrder(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	b.withoutCircuit()
 	b.publishTexts("q", "k", numbered(7)...)
 	b.kill("q")
@@ -168,7 +169,7 @@ func (b broker) dead() []eventstore.MessageID {
 func TestG4RecoveredMessagesComeFirst(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	b.withoutCircuit()
 	b.makeDead("q", "a", "1", "2")
 	b.publishTexts("q", "a", "3", "4")
@@ -194,7 +195,7 @@ func (b broker) releaseAll(queue string, deliveries ...commands.Delivery) {
 func TestRecoverAroundARetry(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	b.withoutCircuit()
 	first := b.makeDead("q", "k", "1")
 	b.publishTexts("q", "k", "2", "3")
@@ -258,7 +259,7 @@ func TestEmptyRecoveryJamsNothing(t *testing.T) {
 // If two recoveries run at once, each message is recovered once.
 func TestTwoRecoveriesAtOnce(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := serve(t, dbtest.Borrow(t), commands.Config{DeadLetterPage: 50})
@@ -301,7 +302,7 @@ func TestTwoRecoveriesAtOnce(t *testing.T) {
 			for _, d := range b.receive("q", 1000) {
 				byKey[d.RoutingKey] = append(byKey[d.RoutingKey], string(d.Payload))
 			}
-			if mode == commands.FIFO {
+			if mode == spec.FIFO {
 				for _, got := range byKey {
 					require.Equal(t, numbered(100), got)
 				}
@@ -341,9 +342,9 @@ func TestTTLDoesNotTravelIntoTheDeadLetters_Long(t *testing.T) {
 func TestRecoverCopyOfMany(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("e", commands.Fanout)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.link("e", "q", commands.Match{})
+	b.exchange("e", spec.Fanout)
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.link("e", "q", spec.Match{})
 	_, err := b.pool.Exec(ctx, `select leat.publish_batch('e', array_fill('\x31'::bytea, array[110]),
 		expires_ats => array(select now() + n * interval '1 h' from generate_series(1, 110) n))`) // distinct expiry times give each copy its own event
 	require.NoError(t, err)
@@ -364,7 +365,7 @@ func TestRecoverCopyOfMany(t *testing.T) {
 // another recovery does the rest.
 func TestRecoveryCutShort(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := serve(t, dbtest.Borrow(t), commands.Config{DeadLetterPage: 10})
@@ -399,7 +400,7 @@ func TestRecoveryCutShort(t *testing.T) {
 func TestRecoverPassesOverWhatIsHeld(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	b.withoutCircuit()
 	held := b.makeDead("q", "held", "1")
 	b.makeDead("q", "free", "2")
@@ -433,7 +434,7 @@ func TestRecoverPassesOverWhatIsHeld(t *testing.T) {
 func TestG5RecoverBehindACircuit(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	c := b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	c := b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	b.withoutCircuit()
 	dead := b.makeDead("q", "k", "1", "2", "3")
 	b.makeDead("q", "other", "4")
@@ -456,7 +457,7 @@ func TestG5RecoverBehindACircuit(t *testing.T) {
 func TestRecoverFromSQL(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	b.withoutCircuit()
 	dead := b.makeDead("q", "k", "1", "2", "3")
 	require.NoError(t, pgx.BeginFunc(ctx, b.pool, func(tx pgx.Tx) error {

@@ -11,13 +11,14 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // Dead letters that are redriven become new messages of another channel, with the same
 // origins and contents. They leave their old queue.
 func TestRedrive(t *testing.T) {
 	t.Parallel()
-	for _, target := range []string{commands.Standard, commands.FIFO} {
+	for _, target := range []string{spec.Standard, spec.FIFO} {
 		t.Run(target, func(t *testing.T) {
 			t.Parallel()
 			modes(t, func(t *testing.T, b broker) {
@@ -52,8 +53,8 @@ func TestRedrive(t *testing.T) {
 func TestRedriveIntoNowhere(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: commands.Exchange, Type: commands.Fanout})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: spec.Exchange, Type: spec.Fanout})
 	require.NoError(t, err)
 	dead := b.makeDead("q", "k", "1")
 	for to, code := range map[string]eventstore.Code{
@@ -79,8 +80,8 @@ func TestRedriveIntoNowhere(t *testing.T) {
 func TestRedriveFromSQL(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("to", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("to", spec.Standard, commands.PolicyPatch{})
 	dead := b.makeDead("q", "k", "1", "2", "3")
 	require.Equal(t, []string{"recovered", "not_found", "recovered"},
 		texts(t, b.pool, `select result from leat.recover('q', $1, target => 'to')`, []int64{int64(dead[1]), 1 << 40, int64(dead[1])}))
@@ -104,9 +105,9 @@ func TestRedriveFromSQL(t *testing.T) {
 func TestRedriveIntoWhatIsAboutToBeDeleted(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("to", commands.Standard, commands.PolicyPatch{})
-	b.declare("f", commands.Standard, commands.PolicyPatch{})
-	_, _, err := b.DeclareLink(ctx, "test", commands.LinkSpec{Source: "f", Target: "to"})
+	b.declare("to", spec.Standard, commands.PolicyPatch{})
+	b.declare("f", spec.Standard, commands.PolicyPatch{})
+	_, _, err := b.DeclareLink(ctx, "test", spec.LinkSpec{Source: "f", Target: "to"})
 	require.NoError(t, err)
 	b.publish("f", commands.Message{Payload: []byte("1")})
 	b.nack(commands.DeadLetterAction, b.receive("f", 1)...)
@@ -124,11 +125,11 @@ func TestDeadLettersOfWhatIsAboutToBeDeleted(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: commands.Exchange, Type: commands.Fanout})
+	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: spec.Exchange, Type: spec.Fanout})
 	require.NoError(t, err)
-	b.declare("f", commands.Standard, commands.PolicyPatch{DeadLetterTo: new("x"), MaxDeliveries: new(1)})
-	b.declare("other", commands.Standard, commands.PolicyPatch{})
-	_, _, err = b.DeclareLink(ctx, "test", commands.LinkSpec{Source: "x", Target: "f"})
+	b.declare("f", spec.Standard, commands.PolicyPatch{DeadLetterTo: new("x"), MaxDeliveries: new(1)})
+	b.declare("other", spec.Standard, commands.PolicyPatch{})
+	_, _, err = b.DeclareLink(ctx, "test", spec.LinkSpec{Source: "x", Target: "f"})
 	require.NoError(t, err)
 	b.publishTexts("f", "", "1", "2")
 	b.publishTexts("other", "", "1")
@@ -186,9 +187,9 @@ func (b broker) deleteBehindAPublish(name, channel string) func() {
 func TestRedriveSplitsOnce(t *testing.T) {
 	t.Parallel()
 	b := setupOwn(t)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	b.withoutCircuit()
-	b.declare("to", commands.Standard, commands.PolicyPatch{})
+	b.declare("to", spec.Standard, commands.PolicyPatch{})
 	for _, key := range numbered(5) {
 		b.makeDead("q", key, "1", "2")
 	}

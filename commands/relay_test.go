@@ -16,6 +16,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -86,7 +87,7 @@ func still(t *testing.T) broker {
 func TestRelay(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.outbox("or-ders", "json")
 	exec(t, b.pool, row("or-ders", 1))
 	b.relay(commands.RelaySpec{Name: "r", Table: "watermill_or-ders", Channel: "q", Key: "key", Every: 10 * time.Millisecond})
@@ -114,7 +115,7 @@ func TestRelay(t *testing.T) {
 func TestRelayStepStoresARejection(t *testing.T) {
 	t.Parallel()
 	b := still(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.outbox("t", "json")
 	exec(t, b.pool, `insert into watermill_t (uuid, payload, metadata, transaction_id) values ('1', '1', '{"a": "\u0000"}', pg_current_xact_id())`)
 	b.relay(commands.RelaySpec{Name: "r", Table: "watermill_t", Channel: "q", Remove: true})
@@ -128,7 +129,7 @@ func TestRelayStepStoresARejection(t *testing.T) {
 func TestRelayRefusals(t *testing.T) {
 	t.Parallel()
 	b := still(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.outbox("t", "json")
 	exec(t, b.pool, `create table watermill_odd ("offset" bigint, uuid text, payload integer, transaction_id xid8)`)
 	for want, spec := range map[string]commands.RelaySpec{
@@ -153,7 +154,7 @@ func TestRelaySeesLateCommits(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := still(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.outbox("t", "json")
 	b.relay(commands.RelaySpec{Name: "r", Table: "watermill_t", Channel: "q"})
 	first, undone := begin(t, b.pool, row("t", 1)), begin(t, b.pool, row("t", 2))
@@ -255,7 +256,7 @@ func TestRelayExactlyOnce(t *testing.T) {
 func TestRelayRestored(t *testing.T) {
 	t.Parallel()
 	b := still(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.outbox("t", "json")
 	b.relay(commands.RelaySpec{Name: "r", Table: "watermill_t", Channel: "q"})
 	restored := func() {
@@ -313,8 +314,8 @@ func TestRelayBeginnings(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t) // with the product's lock timeouts
 	b := broker{Broker: commands.New(commands.Config{Pool: pool, Logger: slog.New(slog.DiscardHandler)}), t: t, pool: pool}
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("new", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("new", spec.Standard, commands.PolicyPatch{})
 	b.outbox("t", "json")
 	for n := range 5 {
 		exec(t, b.pool, row("t", n))
@@ -349,7 +350,7 @@ func skipBadRow(t *testing.T, remove bool, every time.Duration) {
 	relayPool, err := pgxpool.NewWithConfig(ctx, config)
 	require.NoError(t, err)
 	t.Cleanup(relayPool.Close)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.outbox("t", "json")
 	for _, n := range []string{"1", "2"} {
 		exec(t, b.pool, row("t", n))
@@ -381,7 +382,7 @@ func skipBadRow(t *testing.T, remove bool, every time.Duration) {
 func TestRelayOfACopy(t *testing.T) {
 	t.Parallel()
 	b := still(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.outbox("local", "json")
 	exec(t, b.pool, row("local", 1)+`;
 		create foreign data wrapper remote;

@@ -10,6 +10,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -17,11 +18,11 @@ import (
 // stream. No later message overtakes it.
 func TestRepublishWaitsForPublishers(t *testing.T) {
 	t.Parallel()
-	for _, target := range []string{commands.FIFO, commands.Stream} {
+	for _, target := range []string{spec.FIFO, spec.Stream} {
 		t.Run(target, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
-			b.declare("from", commands.Standard, commands.PolicyPatch{})
+			b.declare("from", spec.Standard, commands.PolicyPatch{})
 			b.declareAny("to", target)
 			b.publish("from", inTurns(6, 3)...)
 			open, err := b.pool.Begin(ctx)
@@ -37,7 +38,7 @@ func TestRepublishWaitsForPublishers(t *testing.T) {
 				done <- err
 			}()
 			require.Zero(t, <-seen)
-			if target == commands.FIFO {
+			if target == spec.FIFO {
 				require.EqualValues(t, 1, <-seen, "up to the one that waits")
 				require.Equal(t, []string{"0"}, b.contents())
 			}
@@ -53,7 +54,7 @@ func TestRepublishWaitsForPublishers(t *testing.T) {
 func TestRepublishIsTakenOver(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("from", commands.Standard, commands.PolicyPatch{})
+	b.declare("from", spec.Standard, commands.PolicyPatch{})
 	b.stream("to", commands.PolicyPatch{})
 	b.publish("from", inTurns(10, 2)...)
 	req := whole("from", "to")
@@ -87,7 +88,7 @@ func TestG2RepublishIsResumed_System(t *testing.T) {
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
 	b := wired(t, server.URL())
 	pool := b.pool
-	b.declare("from", commands.FIFO, commands.PolicyPatch{})
+	b.declare("from", spec.FIFO, commands.PolicyPatch{})
 	b.stream("to", commands.PolicyPatch{})
 	const messages = 240
 	b.publish("from", inTurns(messages, 5)...)

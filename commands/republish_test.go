@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -36,17 +37,17 @@ func inTurns(n, keys int) []commands.Message {
 // are new messages in the same order, with the same origins.
 func TestRepublish(t *testing.T) {
 	t.Parallel()
-	for _, source := range []string{commands.Standard, commands.FIFO, commands.Stream} {
-		for _, target := range []string{commands.Standard, commands.FIFO, commands.Stream} {
+	for _, source := range []string{spec.Standard, spec.FIFO, spec.Stream} {
+		for _, target := range []string{spec.Standard, spec.FIFO, spec.Stream} {
 			t.Run(source+" to "+target, func(t *testing.T) {
 				t.Parallel()
 				b := setup(t)
 				b.declareAny("from", source)
 				b.declareAny("to", target)
-				b.declare("other", commands.Standard, commands.PolicyPatch{})
+				b.declare("other", spec.Standard, commands.PolicyPatch{})
 				ids := b.publish("from", inTurns(10, 3)...)
 				b.publishTexts("other", "k.0", "no")
-				if source != commands.Stream {
+				if source != spec.Stream {
 					b.ack("from", b.receive("from", 1)...)
 				}
 				dry := b.republish(commands.RepublishRequest{Source: "from", Target: "to", DryRun: true})
@@ -68,7 +69,7 @@ func TestRepublish(t *testing.T) {
 // declareAny makes a queue of a mode, or a stream.
 func (b broker) declareAny(name, what string) {
 	b.t.Helper()
-	if what == commands.Stream {
+	if what == spec.Stream {
 		b.stream(name, commands.PolicyPatch{})
 		return
 	}
@@ -109,7 +110,7 @@ func whole(source, target string) commands.RepublishRequest {
 // Positions, times, offsets and a pattern of keys limit a range.
 func TestRepublishRange(t *testing.T) {
 	t.Parallel()
-	for _, source := range []string{commands.Standard, commands.Stream} {
+	for _, source := range []string{spec.Standard, spec.Stream} {
 		t.Run(source, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
@@ -148,7 +149,7 @@ func TestRepublishRange(t *testing.T) {
 				require.Equal(t, dry.Messages, b.republish(test.req).Messages, name)
 				require.Equal(t, test.want, strings.Join(b.contents()[before:], " "), name)
 			}
-			if source == commands.Stream {
+			if source == spec.Stream {
 				before := len(b.contents())
 				req := whole("from", "to")
 				req.FromOffset, req.ToOffset = new(eventstore.Offset(2)), new(eventstore.Offset(5))
@@ -164,7 +165,7 @@ func TestRepublishRange(t *testing.T) {
 func TestRepublishRefusals(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.stream("s", commands.PolicyPatch{})
 	for name, test := range map[string]struct {
 		req   commands.RepublishRequest
@@ -199,14 +200,14 @@ func TestRepublishRefusals(t *testing.T) {
 func TestRepublishOfDeletedChannels(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	b.publish("q", inTurns(3, 1)...)
 	require.EqualValues(t, 3, b.republish(whole("q", "q")).Messages)
 	require.Equal(t, "ready:6", b.states("q"))
 	require.NoError(t, b.DeleteChannel(ctx, "test", "q", true))
-	b.declare("to", commands.Standard, commands.PolicyPatch{})
+	b.declare("to", spec.Standard, commands.PolicyPatch{})
 	require.EqualValues(t, 6, b.republish(whole("q", "to")).Messages)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	require.Zero(t, b.republish(whole("q", "to")).Messages, "the one that has the name now")
 
 	stopped, cancel := context.WithCancel(ctx)
@@ -215,7 +216,7 @@ func TestRepublishOfDeletedChannels(t *testing.T) {
 	left, err := b.Republish(stopped, req)
 	require.ErrorIs(t, err, context.Canceled)
 	require.NoError(t, b.DeleteChannel(ctx, "test", "q", true))
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	_, err = b.ResumeRepublish(ctx, commands.ResumeRequest{ID: left.ID})
 	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
 	require.Empty(t, b.states("q"))
@@ -227,13 +228,13 @@ func TestRepublishOfDeletedChannels(t *testing.T) {
 func TestRepublishThroughLinks(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	b.stream("s", commands.PolicyPatch{})
-	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: commands.Exchange, Type: commands.Topic})
+	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: spec.Exchange, Type: spec.Topic})
 	require.NoError(t, err)
 	for _, target := range []string{"f", "s"} {
-		_, _, err = b.DeclareLink(ctx, "test", commands.LinkSpec{Source: "x", Target: target, Match: commands.Match{Pattern: new("k.0")}})
+		_, _, err = b.DeclareLink(ctx, "test", spec.LinkSpec{Source: "x", Target: target, Match: spec.Match{Pattern: new("k.0")}})
 		require.NoError(t, err)
 	}
 	b.publish("q", inTurns(9, 3)...)
@@ -258,10 +259,10 @@ func TestRepublishThroughLinks(t *testing.T) {
 func TestRepublishKeepsTheOrderOfKeys_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: commands.Exchange, Type: commands.Fanout})
+	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: spec.Exchange, Type: spec.Fanout})
 	require.NoError(t, err)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
-	_, _, err = b.DeclareLink(ctx, "test", commands.LinkSpec{Source: "x", Target: "f"})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
+	_, _, err = b.DeclareLink(ctx, "test", spec.LinkSpec{Source: "x", Target: "f"})
 	require.NoError(t, err)
 	for round := range 3 {
 		n := 12
@@ -308,10 +309,10 @@ func (b broker) steps(source, target string, size int) {
 func TestRepublishOfWhatHasLeftTheLog(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("a", commands.Standard, commands.PolicyPatch{})
-	b.declare("b", commands.Standard, commands.PolicyPatch{})
+	b.declare("a", spec.Standard, commands.PolicyPatch{})
+	b.declare("b", spec.Standard, commands.PolicyPatch{})
 	b.stream("to", commands.PolicyPatch{})
-	_, _, err := b.DeclareLink(ctx, "test", commands.LinkSpec{Source: "a", Target: "b"})
+	_, _, err := b.DeclareLink(ctx, "test", spec.LinkSpec{Source: "a", Target: "b"})
 	require.NoError(t, err)
 	ids := b.publish("a", inTurns(3, 1)...)
 	exec(t, b.pool, `alter table leat.events disable trigger all`)
@@ -378,8 +379,8 @@ func TestRepublishPatterns(t *testing.T) {
 func TestRepublishWaitsForOpenTransactions(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declareAny("from", commands.Standard)
-	b.declareAny("to", commands.Standard)
+	b.declareAny("from", spec.Standard)
+	b.declareAny("to", spec.Standard)
 	b.stream("stream", commands.PolicyPatch{})
 	open, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
@@ -411,7 +412,7 @@ func TestRepublishWaitsForOpenTransactions(t *testing.T) {
 func TestRepublishAcceptsItsEmptyRange(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "key", "before")
 	var unused eventstore.Position
 	require.NoError(t, b.pool.QueryRow(ctx, `select nextval('leat.position_seq')`).Scan(&unused))

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 func (b broker) failFor(delay time.Duration, queue string, deliveries ...commands.Delivery) {
@@ -27,7 +28,7 @@ func (b broker) retryNow(queue string, key *string) int {
 func TestRetryNowEndsOnlyBackoffs(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		for _, distance := range []int{0, 5000, 20_000} {
 			queue := fmt.Sprint(mode, distance)
 			b.declare(queue, mode, commands.PolicyPatch{})
@@ -64,7 +65,7 @@ func TestRetryNowEndsOnlyBackoffs(t *testing.T) {
 func TestRetryNowKeepsTheOrderOfAKey(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	b.publishTexts("q", "k", "1", "2", "3")
 	b.failFor(time.Hour, "q", b.receive("q", 2)...)
 	require.Equal(t, 2, b.retryNow("q", nil))
@@ -76,7 +77,7 @@ func TestRetryNowKeepsTheOrderOfAKey(t *testing.T) {
 func TestRetryNowInPages_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	for range 10 {
 		b.publishTexts("q", "k", numbered(1000)...)
 		b.failFor(time.Hour, "q", b.receive("q", 1000)...)

@@ -9,6 +9,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/projections/testdata/invariants"
 )
 
@@ -17,9 +18,9 @@ func TestMove(t *testing.T) {
 	t.Parallel()
 	b := withErrorQueue(t, 0, "gone")
 	b.setPolicy("gone", commands.PolicyPatch{DeadLetterKey: new("error")})
-	b.declare("new", commands.FIFO, commands.PolicyPatch{})
-	b.declare("archive", commands.Standard, commands.PolicyPatch{})
-	b.link("new", "archive", commands.Match{})
+	b.declare("new", spec.FIFO, commands.PolicyPatch{})
+	b.declare("archive", spec.Standard, commands.PolicyPatch{})
+	b.link("new", "archive", spec.Match{})
 	b.setPolicy("new", limit(1))
 	origins := b.publish("failed",
 		commands.Message{RoutingKey: "a", Payload: []byte("1"), Headers: []byte(`{"fault":"timeout"}`)},
@@ -59,7 +60,7 @@ func TestMoveRunsNothingTwice(t *testing.T) {
 	t.Parallel()
 	b := withErrorQueue(t, 0, "new")
 	for _, source := range []string{"keeps", "gone", "secret"} {
-		b.declare(source, commands.Standard, commands.PolicyPatch{DeadLetterTo: new("failed")})
+		b.declare(source, spec.Standard, commands.PolicyPatch{DeadLetterTo: new("failed")})
 		b.makeDead(source, "k", "1")
 	}
 	require.NoError(t, b.DeleteChannel(ctx, "test", "gone", true))

@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections/testdata/invariants"
 )
@@ -27,9 +28,9 @@ func moving() commands.PolicyPatch {
 func withErrorQueue(t *testing.T, page int, sources ...string) broker {
 	t.Helper()
 	b := serve(t, dbtest.Borrow(t), commands.Config{DeadLetterPage: page})
-	b.declare("failed", commands.Standard, commands.PolicyPatch{})
+	b.declare("failed", spec.Standard, commands.PolicyPatch{})
 	for _, name := range sources {
-		b.declare(name, commands.Standard, moving())
+		b.declare(name, spec.Standard, moving())
 	}
 	return b
 }
@@ -69,8 +70,8 @@ func TestReturn(t *testing.T) {
 	b := withErrorQueue(t, 0, "billing", "shipping")
 	b.setPolicy("billing", commands.PolicyPatch{DeadLetterKey: new("error"), MessageTTL: new(time.Hour)})
 	b.setPolicy("failed", commands.PolicyPatch{MaxPriority: new(2)})
-	b.declare("archive", commands.Standard, commands.PolicyPatch{})
-	b.link("billing", "archive", commands.Match{})
+	b.declare("archive", spec.Standard, commands.PolicyPatch{})
+	b.link("billing", "archive", spec.Match{})
 	origin := b.publish("billing", commands.Message{
 		RoutingKey: "order-1", Payload: []byte("1"), Priority: 7, Headers: []byte(`{"tenant":"a","amqp-keys":["cc"]}`),
 	})[0]
@@ -117,7 +118,7 @@ func TestReturnSkips(t *testing.T) {
 	b.publish("failed", commands.Message{Payload: []byte("forged"), Headers: []byte(`{"leat-deaths":[{"queue":"q"}]}`)})
 	b.makeDead("gone", "k", "1")
 	require.NoError(t, b.DeleteChannel(ctx, "test", "gone", true))
-	b.declare("gone", commands.Standard, commands.PolicyPatch{})
+	b.declare("gone", spec.Standard, commands.PolicyPatch{})
 	b.makeDead("secret", "k", "1")
 	b.makeDead("q", "k", "returns")
 	ids := b.queuedIDs("failed")
@@ -149,7 +150,7 @@ func TestReturnSkips(t *testing.T) {
 func TestReturnLeavesWhatTheSourceHasKept(t *testing.T) {
 	t.Parallel()
 	b := withErrorQueue(t, 0, "q")
-	b.declare("elsewhere", commands.Standard, commands.PolicyPatch{})
+	b.declare("elsewhere", spec.Standard, commands.PolicyPatch{})
 	b.makeDead("q", "k", "moved")
 	b.setPolicy("q", commands.PolicyPatch{DeadLetterKeep: new(true)})
 	kept := b.makeDead("q", "k", "still dead", "redriven", "moved the second time", "recovered")
@@ -172,8 +173,8 @@ func TestReturnLeavesWhatTheSourceHasKept(t *testing.T) {
 func TestReturnFindsDistantEvents(t *testing.T) {
 	t.Parallel()
 	b := setupOwn(t)
-	b.declare("failed", commands.Standard, commands.PolicyPatch{})
-	b.declare("q", commands.Standard, moving())
+	b.declare("failed", spec.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, moving())
 	exec(t, b.pool, `alter sequence leat.position_seq increment 5000`)
 	b.makeDead("q", "k", "1", "2", "3")
 	last := b.queuedIDs("failed")[2]
@@ -187,7 +188,7 @@ func TestReturnIntoFIFOQueue(t *testing.T) {
 	b := withErrorQueue(t, 1)
 	policy := moving()
 	policy.Circuit = commands.CircuitPatch{Enabled: new(false)}
-	b.declare("q", commands.FIFO, policy)
+	b.declare("q", spec.FIFO, policy)
 	b.makeDead("q", "a", "1")
 	b.makeDead("q", "a", "2")
 	b.makeDead("q", "b", "3")
@@ -270,7 +271,7 @@ func TestReturnedMessageExpiresAgain(t *testing.T) {
 func TestReturnRefusals(t *testing.T) {
 	t.Parallel()
 	b := withErrorQueue(t, 0)
-	b.declare("ordered", commands.FIFO, commands.PolicyPatch{})
+	b.declare("ordered", spec.FIFO, commands.PolicyPatch{})
 	for _, c := range []struct {
 		req  commands.ReturnRequest
 		code eventstore.Code

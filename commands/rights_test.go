@@ -19,6 +19,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
 )
@@ -286,8 +287,8 @@ func TestBrokerWithoutOwnership_Long(t *testing.T) {
 	}
 
 	b := serve(t, as, commands.Config{})
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
-	b.declare("s", commands.Standard, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
+	b.declare("s", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("f", "k", numbered(10)...)
 	b.publishTexts("s", "k", numbered(10)...)
 	b.ack("f", b.receive("f", 10)...)

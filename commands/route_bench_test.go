@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // BenchmarkRoutes finds the routes of messages through topic exchanges, with the settings
@@ -15,9 +16,9 @@ import (
 func BenchmarkRoutes(b *testing.B) {
 	x := newBench(b)
 	for i := range 10 {
-		x.declare(fmt.Sprint("q", i), commands.Standard, commands.PolicyPatch{})
+		x.declare(fmt.Sprint("q", i), spec.Standard, commands.PolicyPatch{})
 	}
-	x.declare("all", commands.Standard, commands.PolicyPatch{})
+	x.declare("all", spec.Standard, commands.PolicyPatch{})
 	for _, links := range []int{10, 1000, 10_000} {
 		e := x.topicExchange(b, links)
 		for _, batch := range []int{1, 100} {
@@ -50,7 +51,7 @@ func BenchmarkRoutes(b *testing.B) {
 // has its own pattern, and one more link takes all messages.
 func (x *bench) topicExchange(b *testing.B, links int) commands.Channel {
 	b.Helper()
-	e := x.exchange(fmt.Sprint("e", links), commands.Topic)
+	e := x.exchange(fmt.Sprint("e", links), spec.Topic)
 	_, err := x.pool.Exec(ctx, `
 		select leat.declare_link($1, 'q' || mod(i, 10), pattern => format('tenant-%s.*.#', i - 1)) from generate_series(1, $2::integer) i`,
 		e.Name, links)

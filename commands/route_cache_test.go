@@ -11,6 +11,7 @@ import (
 	"leat/commands"
 	"leat/commands/internal/routing"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // The brokers do not notify each other, so only the version check can tell that a cached route is stale.
@@ -18,11 +19,11 @@ func TestLinkRoutesTheNextPublishAtEveryBroker(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	other := serve(t, b.pool, commands.Config{})
-	b.exchange("front", commands.Fanout)
-	b.exchange("back", commands.Topic)
-	b.exchange("unrelated", commands.Fanout)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.link("front", "back", commands.Match{})
+	b.exchange("front", spec.Fanout)
+	b.exchange("back", spec.Topic)
+	b.exchange("unrelated", spec.Fanout)
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.link("front", "back", spec.Match{})
 	routedTo := func() []string {
 		res, err := other.Publish(ctx, commands.PublishRequest{Channel: "front", Messages: []commands.Message{{RoutingKey: "a.b"}}})
 		require.NoError(t, err)
@@ -35,7 +36,7 @@ func TestLinkRoutesTheNextPublishAtEveryBroker(t *testing.T) {
 	const versionSQL = `select v.version::text from leat.route_versions v join leat.channels c on c.id = v.channel_id where c.name = 'front'`
 	version := texts(t, b.pool, versionSQL)
 	require.Len(t, version, 1)
-	b.link("unrelated", "q", commands.Match{})
+	b.link("unrelated", "q", spec.Match{})
 	require.Equal(t, version, texts(t, b.pool, versionSQL))
 
 	other = serve(t, b.pool, commands.Config{})
@@ -54,9 +55,9 @@ func TestLoadingRoutesReadsEachLinkTwice(t *testing.T) {
 	t.Parallel()
 	const links = 500
 	b := setupOwn(t)
-	b.exchange("x", commands.Fanout)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	link := b.link("x", "q", commands.Match{})
+	b.exchange("x", spec.Fanout)
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	link := b.link("x", "q", spec.Match{})
 	exec(t, b.pool, fmt.Sprintf(`
 		insert into leat.channels select r.* from leat.channels c, generate_series(101, 100 + %d) n,
 			jsonb_populate_record(c, jsonb_build_object('id', n, 'name', 'q' || n)) r where c.name = 'q';
@@ -82,7 +83,7 @@ func TestLoadingRoutesReadsEachLinkTwice(t *testing.T) {
 func TestRoutesByStructuredHeaders(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("x", commands.Headers)
+	b.exchange("x", spec.Headers)
 	values := []string{
 		`1`, `1.0`, `10e-1`, `"1"`, `9007199254740993`, `9007199254740992`, `null`, `[]`, `{}`, `[1]`, `[2, 1, 1]`, `[[1]]`,
 		`{"a": null}`, `{"a": 1, "b": [1, {"c": 2}]}`, `{"b": [{}]}`, `"\u0031"`,
@@ -90,13 +91,13 @@ func TestRoutesByStructuredHeaders(t *testing.T) {
 	var letters []letter
 	for i, value := range values {
 		queue, headers := fmt.Sprint("q", i), `{"h": `+value+`}`
-		b.declare(queue, commands.Standard, commands.PolicyPatch{})
-		b.link("x", queue, commands.Match{Type: commands.MatchHeaders, Headers: json.RawMessage(headers)})
+		b.declare(queue, spec.Standard, commands.PolicyPatch{})
+		b.link("x", queue, spec.Match{Type: spec.MatchHeaders, Headers: json.RawMessage(headers)})
 		letters = append(letters, letter{"x", "", headers})
 	}
 	require.Equal(t, []copied{{"q0", ""}, {"q1", ""}, {"q2", ""}, {"q6", ""}}, b.routes(letters...)[0])
 
-	b.exchange("t", commands.Topic)
+	b.exchange("t", spec.Topic)
 	b.link("t", "q0", topic("k"))
 	for headers, copies := range map[string]int{
 		`{"amqp-keys": "k"}`: 1, `{"amqp\u002dkeys": [1, "k"]}`: 1, `{"amqp-keys": [["k"]]}`: 1, `{"amqp-keys": [[["k"]]]}`: 0, `{"amqp-keys": null}`: 0,

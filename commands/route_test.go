@@ -15,28 +15,29 @@ import (
 	"leat/commands"
 	"leat/commands/internal/routing"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // exchange makes an exchange.
 func (b broker) exchange(name, kind string) commands.Channel {
 	b.t.Helper()
-	c, created, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: name, Kind: commands.Exchange, Type: kind})
+	c, created, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: name, Kind: spec.Exchange, Type: kind})
 	require.NoError(b.t, err)
 	require.True(b.t, created)
 	return c
 }
 
 // link makes a link.
-func (b broker) link(source, target string, match commands.Match) commands.Link {
+func (b broker) link(source, target string, match spec.Match) commands.Link {
 	b.t.Helper()
-	l, created, err := b.DeclareLink(ctx, "test", commands.LinkSpec{Source: source, Target: target, Match: match})
+	l, created, err := b.DeclareLink(ctx, "test", spec.LinkSpec{Source: source, Target: target, Match: match})
 	require.NoError(b.t, err)
 	require.True(b.t, created)
 	return l
 }
 
-func topic(pattern string) commands.Match {
-	return commands.Match{Type: commands.MatchTopic, Pattern: &pattern}
+func topic(pattern string) spec.Match {
+	return spec.Match{Type: spec.MatchTopic, Pattern: &pattern}
 }
 
 // letter is a message for leat_core.routes_of.
@@ -129,7 +130,7 @@ func words(text string) []string {
 func TestTopicRouting(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("e", commands.Topic)
+	b.exchange("e", spec.Topic)
 	for i, c := range []struct {
 		pattern, key string
 		want         bool
@@ -184,7 +185,7 @@ func TestTopicRouting(t *testing.T) {
 		{strings.Repeat("*.", 127) + "*", strings.Repeat(".", 127), true},
 	} {
 		target := fmt.Sprint("q", i)
-		b.declare(target, commands.Standard, commands.PolicyPatch{})
+		b.declare(target, spec.Standard, commands.PolicyPatch{})
 		b.link("e", target, topic(c.pattern))
 		require.Equal(t, c.want, b.reaches("e", c.key, target), "%q %q", c.pattern, c.key)
 		require.Equal(t, c.want, matches(words(c.pattern), words(c.key)), "naive: %q %q", c.pattern, c.key)
@@ -195,8 +196,8 @@ func TestTopicRouting(t *testing.T) {
 func TestOneCopyForSeveralMatches(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("e", commands.Topic)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.exchange("e", spec.Topic)
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	for _, pattern := range []string{"#", "a.#", "a.b", "*.b", "a.*"} {
 		b.link("e", "q", topic(pattern))
 	}
@@ -208,9 +209,9 @@ func TestOneCopyForSeveralMatches(t *testing.T) {
 func TestTopicWithManyHashes(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("e", commands.Topic)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("r", commands.Standard, commands.PolicyPatch{})
+	b.exchange("e", spec.Topic)
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("r", spec.Standard, commands.PolicyPatch{})
 	b.link("e", "q", topic("#.#.#.#.#.x"))
 	b.link("e", "r", topic(strings.Repeat("#.a.", 60)+"#"))
 	start := time.Now()
@@ -225,10 +226,10 @@ func TestEmptyKeyStaysInItsExchange(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for i, name := range []string{"first", "second"} {
-		b.exchange(name, commands.Topic)
+		b.exchange(name, spec.Topic)
 		for j, pattern := range []string{"", "*", "#", ".", "a..b", "a."} {
 			target := fmt.Sprint(name, j)
-			b.declare(target, commands.Standard, commands.PolicyPatch{})
+			b.declare(target, spec.Standard, commands.PolicyPatch{})
 			if i == 1 || pattern != "" {
 				b.link(name, target, topic(pattern))
 			}
@@ -247,17 +248,17 @@ func TestEmptyKeyStaysInItsExchange(t *testing.T) {
 	require.Equal(t, []string{"second2", "second5"}, targets("second", "a."))
 
 	long := strings.Repeat("é", 127) + "x"
-	b.declare("long", commands.Standard, commands.PolicyPatch{})
+	b.declare("long", spec.Standard, commands.PolicyPatch{})
 	b.link("first", "long", topic(long))
 	require.Contains(t, targets("first", long), "long")
-	_, _, err := b.DeclareLink(ctx, "", commands.LinkSpec{Source: "first", Target: "long", Match: topic(long + "x")})
+	_, _, err := b.DeclareLink(ctx, "", spec.LinkSpec{Source: "first", Target: "long", Match: topic(long + "x")})
 	require.Equal(t, "match.pattern", refusal(t, err).Field)
 }
 
 func TestRoutesByHeaders(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("e", commands.Headers)
+	b.exchange("e", spec.Headers)
 	for i, c := range []struct {
 		mode, wanted, have string
 		want               bool
@@ -284,8 +285,8 @@ func TestRoutesByHeaders(t *testing.T) {
 		{"any", `{"a":{"b":1}}`, `{"a":{"b":2}}`, false},
 	} {
 		target := fmt.Sprint("q", i)
-		b.declare(target, commands.Standard, commands.PolicyPatch{})
-		b.link("e", target, commands.Match{Headers: json.RawMessage(c.wanted), Mode: c.mode})
+		b.declare(target, spec.Standard, commands.PolicyPatch{})
+		b.link("e", target, spec.Match{Headers: json.RawMessage(c.wanted), Mode: c.mode})
 		got := b.routes(letter{"e", "k", c.have})[0]
 		require.Equal(t, c.want, slices.Contains(got, copied{target, "k"}), "%s %s %s", c.mode, c.wanted, c.have)
 	}
@@ -297,17 +298,17 @@ func TestUnmatched(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, q := range []string{"q", "lost", "any"} {
-		b.declare(q, commands.Standard, commands.PolicyPatch{})
+		b.declare(q, spec.Standard, commands.PolicyPatch{})
 	}
-	b.exchange("in", commands.Fanout)
-	b.exchange("e", commands.Direct)
-	b.exchange("rest", commands.Topic)
-	b.link("in", "any", commands.Match{})
-	b.link("in", "e", commands.Match{})
-	rest := b.link("e", "rest", commands.Match{Type: commands.MatchUnmatched})
+	b.exchange("in", spec.Fanout)
+	b.exchange("e", spec.Direct)
+	b.exchange("rest", spec.Topic)
+	b.link("in", "any", spec.Match{})
+	b.link("in", "e", spec.Match{})
+	rest := b.link("e", "rest", spec.Match{Type: spec.MatchUnmatched})
 	b.link("rest", "lost", topic("#"))
 	require.Equal(t, []copied{{"any", "a"}, {"lost", "a"}}, b.routes(letter{"in", "a", ""})[0])
-	b.link("e", "q", commands.Match{Pattern: new("a")})
+	b.link("e", "q", spec.Match{Pattern: new("a")})
 	require.Equal(t, [][]copied{{{"any", "a"}, {"q", "a"}}, {{"lost", "b"}}, {{"q", "b"}}, {{"lost", "b"}}}, b.routes(
 		letter{"in", "a", ""}, letter{"e", "b", ""}, letter{"e", "b", `{"amqp-keys":["c","a"]}`}, letter{"e", "b", `{"amqp-keys":["c",1]}`}))
 	_, err := b.AlterLink(ctx, "", rest.ID, commands.LinkPatch{Enabled: new(false)})
@@ -321,22 +322,22 @@ func TestRoutesRewrite(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, q := range []string{"a", "b", "c"} {
-		b.declare(q, commands.Standard, commands.PolicyPatch{})
+		b.declare(q, spec.Standard, commands.PolicyPatch{})
 	}
-	b.exchange("x", commands.Fanout)
-	b.exchange("y", commands.Direct)
-	declare := func(source, target, rewrite string, match commands.Match) commands.Link {
-		l, _, err := b.DeclareLink(ctx, "", commands.LinkSpec{Source: source, Target: target, Match: match, RewriteKey: &rewrite})
+	b.exchange("x", spec.Fanout)
+	b.exchange("y", spec.Direct)
+	declare := func(source, target, rewrite string, match spec.Match) commands.Link {
+		l, _, err := b.DeclareLink(ctx, "", spec.LinkSpec{Source: source, Target: target, Match: match, RewriteKey: &rewrite})
 		require.NoError(t, err)
 		return l
 	}
 	k := "k"
-	declare("x", "y", "far", commands.Match{})
-	declare("y", "c", "too far", commands.Match{Pattern: new("far")})
-	first := declare("a", "c", "first", commands.Match{Type: commands.MatchExact, Pattern: &k})
+	declare("x", "y", "far", spec.Match{})
+	declare("y", "c", "too far", spec.Match{Pattern: new("far")})
+	first := declare("a", "c", "first", spec.Match{Type: spec.MatchExact, Pattern: &k})
 	declare("a", "c", "second", topic("#"))
-	declare("a", "b", "", commands.Match{})
-	declare("b", "x", "on", commands.Match{Type: commands.MatchExact, Pattern: new("")})
+	declare("a", "b", "", spec.Match{})
+	declare("b", "x", "on", spec.Match{Type: spec.MatchExact, Pattern: new("")})
 
 	require.Equal(t, []copied{{"b", ""}, {"c", "first"}}, b.routes(letter{"a", "k", ""})[0])
 	require.Equal(t, []copied{{"b", ""}, {"c", "second"}}, b.routes(letter{"a", "other", ""})[0])
@@ -373,7 +374,7 @@ func naive(kinds map[string]string, links []commands.Link, l letter) []copied {
 			}
 		}
 		for _, c := range next {
-			if kinds[c.target] == commands.Queue {
+			if kinds[c.target] == spec.Queue {
 				found = append(found, c)
 			}
 		}
@@ -385,9 +386,9 @@ func naive(kinds map[string]string, links []commands.Link, l letter) []copied {
 
 // takes reports whether a link matches a message that has reached the link's source channel.
 func takes(links []commands.Link, link commands.Link, at copied, headers string, rewritten bool) bool {
-	if link.Enabled && link.Match.Type == commands.MatchUnmatched {
+	if link.Enabled && link.Match.Type == spec.MatchUnmatched {
 		return !slices.ContainsFunc(links, func(l commands.Link) bool {
-			return l.Source == link.Source && l.Match.Type != commands.MatchUnmatched && takes(links, l, at, headers, rewritten)
+			return l.Source == link.Source && l.Match.Type != spec.MatchUnmatched && takes(links, l, at, headers, rewritten)
 		})
 	}
 	have := map[string]any{}
@@ -404,13 +405,13 @@ func takes(links []commands.Link, link commands.Link, at copied, headers string,
 	return link.Enabled && slices.ContainsFunc(keys, func(key string) bool { return admits(link.Match, key, have) })
 }
 
-func admits(m commands.Match, key string, have map[string]any) bool {
+func admits(m spec.Match, key string, have map[string]any) bool {
 	switch m.Type {
-	case commands.MatchAll:
+	case spec.MatchAll:
 		return true
-	case commands.MatchExact:
+	case spec.MatchExact:
 		return key == *m.Pattern
-	case commands.MatchTopic:
+	case spec.MatchTopic:
 		return matches(words(*m.Pattern), words(key))
 	}
 	wanted := map[string]any{}
@@ -423,7 +424,7 @@ func admits(m commands.Match, key string, have map[string]any) bool {
 			hits++
 		}
 	}
-	if m.Mode == commands.AnyHeader {
+	if m.Mode == spec.AnyHeader {
 		return hits > 0
 	}
 	return hits == len(wanted)
@@ -436,13 +437,13 @@ func TestRoutesMatchNaively_Long(t *testing.T) {
 	kinds := map[string]string{}
 	var names []string
 	for i := range 4 {
-		b.declare(fmt.Sprint("q", i), commands.Standard, commands.PolicyPatch{})
-		kinds[fmt.Sprint("q", i)] = commands.Queue
+		b.declare(fmt.Sprint("q", i), spec.Standard, commands.PolicyPatch{})
+		kinds[fmt.Sprint("q", i)] = spec.Queue
 		names = append(names, fmt.Sprint("q", i))
 	}
-	for _, kind := range []string{commands.Direct, commands.Fanout, commands.Topic, commands.Headers} {
+	for _, kind := range []string{spec.Direct, spec.Fanout, spec.Topic, spec.Headers} {
 		b.exchange(kind, kind)
-		kinds[kind] = commands.Exchange
+		kinds[kind] = spec.Exchange
 		names = append(names, kind)
 	}
 	word := rapid.SampledFrom([]string{"", "a", "b", "*", "#", "a+", ".*", "%", "_", `\`, "é", "🔑", "A"})
@@ -473,35 +474,35 @@ func TestRoutesMatchNaively_Long(t *testing.T) {
 		var links []commands.Link
 		name := rapid.SampledFrom(names)
 		for range rapid.IntRange(1, 12).Draw(rt, "links") {
-			spec := commands.LinkSpec{
+			declared := spec.LinkSpec{
 				Source:     name.Draw(rt, "source"),
 				Target:     name.Draw(rt, "target"),
 				RewriteKey: rapid.Ptr(text, true).Draw(rt, "rewrite"),
 				Enabled:    new(rapid.IntRange(0, 4).Draw(rt, "enabled") > 0),
 			}
-			rule := rapid.SampledFrom([]string{commands.MatchAll, commands.MatchExact, commands.MatchTopic, commands.MatchHeaders}).Draw(rt, "rule")
-			switch spec.Source {
-			case commands.Direct:
-				rule = commands.MatchExact
-			case commands.Fanout:
-				rule = commands.MatchAll
-			case commands.Topic, commands.Headers:
-				rule = spec.Source
+			rule := rapid.SampledFrom([]string{spec.MatchAll, spec.MatchExact, spec.MatchTopic, spec.MatchHeaders}).Draw(rt, "rule")
+			switch declared.Source {
+			case spec.Direct:
+				rule = spec.MatchExact
+			case spec.Fanout:
+				rule = spec.MatchAll
+			case spec.Topic, spec.Headers:
+				rule = declared.Source
 			}
 			if rapid.IntRange(0, 4).Draw(rt, "unmatched") == 0 {
-				rule = commands.MatchUnmatched
+				rule = spec.MatchUnmatched
 			}
-			spec.Match.Type = rule
+			declared.Match.Type = rule
 			switch rule {
-			case commands.MatchExact, commands.MatchTopic:
-				spec.Match.Pattern = new(text.Draw(rt, "pattern"))
-			case commands.MatchHeaders:
+			case spec.MatchExact, spec.MatchTopic:
+				declared.Match.Pattern = new(text.Draw(rt, "pattern"))
+			case spec.MatchHeaders:
 				wanted, err := json.Marshal(pairs.Draw(rt, "pairs"))
 				require.NoError(rt, err)
-				spec.Match.Headers = wanted
-				spec.Match.Mode = rapid.SampledFrom([]string{"", commands.AllHeaders, commands.AnyHeader}).Draw(rt, "mode")
+				declared.Match.Headers = wanted
+				declared.Match.Mode = rapid.SampledFrom([]string{"", spec.AllHeaders, spec.AnyHeader}).Draw(rt, "mode")
 			}
-			if link, created, err := b.DeclareLink(ctx, "", spec); err == nil && created {
+			if link, created, err := b.DeclareLink(ctx, "", declared); err == nil && created {
 				links = append(links, link)
 			}
 		}

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -66,12 +67,12 @@ func (j *recurringJob) rebuild() { exec(j.t, j.pool, `select leat_core.rebuild_v
 
 func TestScheduleSkipsWhileItsRunIsUnfinished(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			j := newRecurringJob(t, setup(t), mode, commands.PolicyPatch{})
-			j.declare("copies", commands.Standard, commands.PolicyPatch{})
-			j.must(j.Change(ctx, "", commands.DeclareLink{Spec: commands.LinkSpec{Source: "q", Target: "copies"}}))
+			j.declare("copies", spec.Standard, commands.PolicyPatch{})
+			j.must(j.Change(ctx, "", commands.DeclareLink{Spec: spec.LinkSpec{Source: "q", Target: "copies"}}))
 			require.True(t, j.fires())
 			require.False(t, j.fires(), "ready")
 			j.spec.RoutingKey = ""
@@ -102,7 +103,7 @@ func TestScheduleSkipsWhileItsRunIsUnfinished(t *testing.T) {
 
 func TestScheduleSkipsWhileACircuitHoldsItsRun(t *testing.T) {
 	t.Parallel()
-	j := newRecurringJob(t, setup(t), commands.FIFO, commands.PolicyPatch{})
+	j := newRecurringJob(t, setup(t), spec.FIFO, commands.PolicyPatch{})
 	circuit := commands.CircuitRequest{Queue: "q", RoutingKey: "k"}
 	j.must(j.OpenCircuit(ctx, circuit))
 	require.True(t, j.fires())
@@ -114,7 +115,7 @@ func TestScheduleSkipsWhileACircuitHoldsItsRun(t *testing.T) {
 
 func TestScheduleFindsItsRunAmongOthers(t *testing.T) {
 	t.Parallel()
-	j := newRecurringJob(t, setup(t), commands.Standard, commands.PolicyPatch{MaxPriority: new(200)})
+	j := newRecurringJob(t, setup(t), spec.Standard, commands.PolicyPatch{MaxPriority: new(200)})
 	j.publishTexts("q", "other", "before")
 	require.True(t, j.fires())
 	j.publishTexts("q", "k", "after")
@@ -128,7 +129,7 @@ func TestScheduleFindsItsRunAmongOthers(t *testing.T) {
 
 func TestOnlyTheLastRegularRunBlocks(t *testing.T) {
 	t.Parallel()
-	j := newRecurringJob(t, setup(t), commands.Standard, commands.PolicyPatch{})
+	j := newRecurringJob(t, setup(t), spec.Standard, commands.PolicyPatch{})
 	j.must(j.RunSchedule(ctx, "", "job"))
 	require.True(t, j.fires(), "a run by hand does not block")
 	j.spec.Overlap = ""
@@ -152,17 +153,17 @@ func TestOnlyTheLastRegularRunBlocks(t *testing.T) {
 
 func TestScheduleStartsAfreshInAnotherQueue(t *testing.T) {
 	t.Parallel()
-	j := newRecurringJob(t, setup(t), commands.Standard, commands.PolicyPatch{})
+	j := newRecurringJob(t, setup(t), spec.Standard, commands.PolicyPatch{})
 	require.True(t, j.fires())
 	require.False(t, j.fires())
-	j.spec.Channel = j.declare("other", commands.FIFO, commands.PolicyPatch{}).Name
+	j.spec.Channel = j.declare("other", spec.FIFO, commands.PolicyPatch{}).Name
 	j.redeclare()
 	require.Nil(t, j.state().SkippedSince)
 	require.True(t, j.fires())
 
 	require.NoError(t, j.PauseSchedule(ctx, "", "job", "audit"))
 	require.NoError(t, j.DeleteChannel(ctx, "", "other", true))
-	j.declare("other", commands.FIFO, commands.PolicyPatch{})
+	j.declare("other", spec.FIFO, commands.PolicyPatch{})
 	j.redeclare()
 	require.Empty(t, texts(t, j.pool, `select v::text from leat_core.verify_catalog() v`))
 	require.True(t, j.fires())
@@ -170,7 +171,7 @@ func TestScheduleStartsAfreshInAnotherQueue(t *testing.T) {
 
 func TestEachSkipIsLoggedOnce(t *testing.T) {
 	t.Parallel()
-	j := newRecurringJob(t, setup(t), commands.Standard, commands.PolicyPatch{})
+	j := newRecurringJob(t, setup(t), spec.Standard, commands.PolicyPatch{})
 	j.must(j.RunSchedule(ctx, "", "job"))
 	require.True(t, j.fires())
 	const lastRuns = `select (due_at, message_id, previous_message_id)::text from leat.schedules`
@@ -197,7 +198,7 @@ func TestEachSkipIsLoggedOnce(t *testing.T) {
 
 func TestScheduleWaitsForARebuild(t *testing.T) {
 	t.Parallel()
-	j := newRecurringJob(t, setup(t), commands.Standard, commands.PolicyPatch{})
+	j := newRecurringJob(t, setup(t), spec.Standard, commands.PolicyPatch{})
 	require.True(t, j.fires())
 	tx, err := j.pool.Begin(ctx)
 	require.NoError(t, err)
@@ -214,7 +215,7 @@ func TestScheduleWaitsForARebuild(t *testing.T) {
 
 func TestPausedSchedule(t *testing.T) {
 	t.Parallel()
-	j := newRecurringJob(t, setup(t), commands.Standard, commands.PolicyPatch{})
+	j := newRecurringJob(t, setup(t), spec.Standard, commands.PolicyPatch{})
 	before := j.state()
 	exec(t, j.pool, `update leat.schedules set failure = 'queue_full', failed_at = now()`)
 	for range 2 {
@@ -240,7 +241,7 @@ func TestPausedSchedule(t *testing.T) {
 }
 
 func TestFindingTheLastRunIgnoresTheBacklog_Cost(t *testing.T) {
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		j := newRecurringJob(t, setupOwn(t), mode, commands.PolicyPatch{})
 		// Each message gets a run of its own. Half are delayed, and a third have the schedule's key.
 		grow := func(n int) {

@@ -10,6 +10,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // In spring the clock skips an hour, and in autumn it shows one twice.
@@ -61,7 +62,7 @@ func TestScheduleAfterADowntime(t *testing.T) {
 	for range 3 {
 		serve(t, b.pool, commands.Config{})
 	}
-	b.declare("reports", commands.Standard, commands.PolicyPatch{})
+	b.declare("reports", spec.Standard, commands.PolicyPatch{})
 	due := time.Now().UTC().Add(-30 * time.Minute).Truncate(time.Minute) // so that no regular run falls into the test
 	spec := commands.ScheduleSpec{
 		Name: "hourly", Cron: fmt.Sprintf("%d * * * *", due.Minute()), Zone: "Europe/Berlin", Channel: "reports", RoutingKey: "k",
@@ -108,7 +109,7 @@ func TestScheduleThatHasToWait(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
 	defer func() { _ = tx.Rollback(ctx) }()
@@ -133,7 +134,7 @@ func TestScheduleThatHasToWait(t *testing.T) {
 func TestBadSchedules(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	for _, c := range []struct {
 		field  string
 		change func(*commands.ScheduleSpec)

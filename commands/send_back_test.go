@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/projections/testdata/invariants"
 )
 
@@ -58,8 +59,8 @@ func TestSendingBackFillsOnlyTheRoom(t *testing.T) {
 			return func() (int64, int64) { return recovering(b, byID(ids...)) }
 		},
 		"redrive along a link": func(b broker) func() (int64, int64) {
-			b.declare("entry", commands.Standard, commands.PolicyPatch{})
-			b.link("entry", "q", commands.Match{})
+			b.declare("entry", spec.Standard, commands.PolicyPatch{})
+			b.link("entry", "q", spec.Match{})
 			b.makeDead("failed", "k", five...)
 			return func() (int64, int64) {
 				defer func() {
@@ -94,7 +95,7 @@ func TestSendingBackFillsOnlyTheRoom(t *testing.T) {
 		for _, policy := range []commands.PolicyPatch{overflowing("dropOldest", 3, 0), overflowing("deadLetterOldest", 0, 3)} {
 			t.Run(name+"/"+*policy.Limit.Overflow, func(t *testing.T) {
 				b := withErrorQueue(t, 2)
-				b.declare("q", commands.Standard, commands.PolicyPatch{})
+				b.declare("q", spec.Standard, commands.PolicyPatch{})
 				send := prepare(b)
 				b.setPolicy("q", policy)
 				b.publishTexts("q", "k", "0")
@@ -111,7 +112,7 @@ func TestSendingBackFillsOnlyTheRoom(t *testing.T) {
 func TestRoomForBytes(t *testing.T) {
 	t.Parallel()
 	b := withErrorQueue(t, 0)
-	b.declare("q", commands.Standard, overflowing("dropOldest", 0, 10))
+	b.declare("q", spec.Standard, overflowing("dropOldest", 0, 10))
 	b.publishTexts("failed", "k", strings.Repeat("x", 11), "first", "second", "3")
 	for _, want := range [][]string{{"first"}, {"second", "3"}, nil} {
 		b.giveBack(commands.ReturnRequest{To: "q"})
@@ -124,7 +125,7 @@ func TestRoomForBytes(t *testing.T) {
 func TestRoomIsTakenOnce(t *testing.T) {
 	t.Parallel()
 	b := withErrorQueue(t, 0)
-	b.declare("q", commands.Standard, overflowing("dropOldest", 5, 0))
+	b.declare("q", spec.Standard, overflowing("dropOldest", 5, 0))
 	b.makeDead("q", "k", numbered(5)...)
 	b.publishTexts("failed", "k", numbered(5)...)
 	open, err := b.pool.Begin(ctx)
@@ -155,7 +156,7 @@ func (b broker) forwardAlong(queues string, keeping ...string) {
 	b.t.Helper()
 	names := strings.Fields(queues)
 	for _, name := range names {
-		b.declare(name, commands.Standard, commands.PolicyPatch{})
+		b.declare(name, spec.Standard, commands.PolicyPatch{})
 	}
 	for i, name := range names[:len(names)-1] {
 		keep := slices.Contains(keeping, name)
@@ -242,7 +243,7 @@ func TestMoveSelectsByAnEarlierFailure(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.forwardAlong("work errors failed")
-	b.declare("other", commands.Standard, commands.PolicyPatch{})
+	b.declare("other", spec.Standard, commands.PolicyPatch{})
 	require.Empty(t, b.giveBack(commands.ReturnRequest{To: "work", Filter: &commands.ReturnFilter{From: "other"}}).Returned)
 	filter := &commands.ReturnFilter{From: "work", Reason: "rejected", RoutingKey: new("ann")}
 	require.Equal(t, map[string]int64{"work": 1}, b.giveBack(commands.ReturnRequest{To: "work", Filter: filter}).Returned)
@@ -253,8 +254,8 @@ func TestKeptAfterSeveralForwards(t *testing.T) {
 	t.Parallel()
 	b := withErrorQueue(t, 0)
 	b.forwardAlong("work errors parked", "work")
-	b.declare("entry", commands.Standard, commands.PolicyPatch{})
-	b.link("entry", "work", commands.Match{})
+	b.declare("entry", spec.Standard, commands.PolicyPatch{})
+	b.link("entry", "work", spec.Match{})
 	kept := obstacles{{Reason: "kept", Source: "work"}: 1}
 	require.Equal(t, kept, b.returnAll("parked", "work").Skipped)
 	require.Equal(t, kept, b.returnAll("parked", "failed").Skipped)
@@ -276,7 +277,7 @@ func TestKeptAfterSeveralForwards(t *testing.T) {
 func TestMoveLeavesADelayAlone(t *testing.T) {
 	t.Parallel()
 	b := withErrorQueue(t, 0, "work", "other")
-	b.declare("later", commands.Standard, commands.PolicyPatch{
+	b.declare("later", spec.Standard, commands.PolicyPatch{
 		DeadLetterTo: new("work"), DeadLetterKey: new("due"), DeadLetterExpired: new(true), MessageTTL: new(time.Millisecond),
 	})
 	b.publishTexts("later", "in-a-moment", "job")

@@ -9,13 +9,14 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // Acks, nacks, snoozes, releases and extensions share a round. A stale receipt, an invalid request or a deleted queue fails alone,
 // and a consumer's nacks keep their order.
 func TestSettlementsShareACommitAndFailAlone(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		b := setup(t)
 		b.KeepSlowClaims()
 		b.declare("q", mode, commands.PolicyPatch{})
@@ -82,7 +83,7 @@ func TestNackAllEqualsSingleNacks_Long(t *testing.T) {
 	var outcomes [2][]string
 	for side, limit := range []int64{0, 1000} {
 		queue := fmt.Sprint("q", side)
-		b.declare(queue, commands.Standard, commands.PolicyPatch{
+		b.declare(queue, spec.Standard, commands.PolicyPatch{
 			MaxDeliveries: new(3), NonRetryable: new([]string{"Fatal"}), Limit: commands.LimitPatch{Messages: &limit},
 			Retry: commands.RetryPatch{BaseDelay: new(time.Hour), MaxDelay: new(10 * time.Hour), Jitter: new(0.0)},
 		})

@@ -13,6 +13,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // settlers has all commands that take receipts.
@@ -38,7 +39,7 @@ func (b broker) settlers() map[string]func(commands.SettleRequest) (commands.Set
 func TestG8BadReceipts(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "", "x")
 	good := b.poll(commands.PollRequest{Queue: "q"})[0]
 	cases := map[string]struct {
@@ -85,7 +86,7 @@ func TestG8BadReceipts(t *testing.T) {
 func TestNackWithAnyReason(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	for _, c := range []struct{ given, kept string }{
 		{strings.Repeat("x", 1024), strings.Repeat("x", 1024)},
 		{strings.Repeat("x", 1025), strings.Repeat("x", 999) + "… (cut from 1025 bytes)"},
@@ -116,7 +117,7 @@ func TestNackWithAnyReason(t *testing.T) {
 func TestG8BadNacks(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "", "x")
 	req := settle("q", b.poll(commands.PollRequest{Queue: "q"})...)
 	for field, nack := range map[string]commands.NackRequest{
@@ -140,7 +141,7 @@ func TestG3SettlementsOnce(t *testing.T) {
 	same := map[string][]string{ // for each first settlement, the later ones that count as its repetition
 		"ack": {"ack"}, "retry": {"retry"}, "deadLetter": {"deadLetter", "retry", "discard"}, "discard": {"discard"}, "release": {"release"},
 	}
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		for first := range same {
 			t.Run(mode+"/"+first, func(t *testing.T) {
 				t.Parallel()
@@ -180,7 +181,7 @@ func TestG3SettlementsOnce(t *testing.T) {
 // that they share, and must still find its own messages.
 func TestSettlementsOfOneDeliveryMeet_Long(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
@@ -213,7 +214,7 @@ func TestSettlementsOfOneDeliveryMeet_Long(t *testing.T) {
 func TestStaleReceiptIsRejected(t *testing.T) {
 	t.Parallel()
 	periodic(t)
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
@@ -254,7 +255,7 @@ func TestReceiptExpiresBeforeTheSweep(t *testing.T) {
 	running.stop() // stop the broker, so that no sweeper handles the expired lease
 	b := running
 	b.Broker = commands.New(commands.Config{Pool: running.pool})
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "", "x")
 	got := b.poll(commands.PollRequest{Queue: "q", Lease: 100 * time.Millisecond})
 	var until time.Duration
@@ -275,7 +276,7 @@ func TestAcksShareTransactions(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, q := range []string{"q0", "q1"} {
-		b.declare(q, commands.Standard, commands.PolicyPatch{})
+		b.declare(q, spec.Standard, commands.PolicyPatch{})
 		b.publishTexts(q, "", numbered(300)...)
 	}
 	var wg sync.WaitGroup
@@ -302,7 +303,7 @@ func TestAcksShareTransactions(t *testing.T) {
 func TestAHeldAckHoldsUpNobody(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "", "1", "2", "3")
 	first, second := b.receive("q", 1), b.receive("q", 1)
 	open := begin(t, b.pool, `select leat.ack('q', array['`+first[0].Receipt.String()+`'])`)
@@ -328,7 +329,7 @@ func TestAHeldAckHoldsUpNobody(t *testing.T) {
 func TestNackRetryPolicy(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{
+	b.declare("q", spec.Standard, commands.PolicyPatch{
 		MaxDeliveries: new(3),
 		NonRetryable:  new([]string{"Fatal"}),
 		Retry:         commands.RetryPatch{Strategy: new(commands.Fixed), BaseDelay: new(30 * time.Millisecond), Jitter: new(0.0)},
@@ -360,7 +361,7 @@ func TestLastAttemptIgnoresRetryDelay(t *testing.T) {
 	t.Parallel()
 	periodic(t)
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{MaxDeliveries: new(1)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{MaxDeliveries: new(1)})
 	b.publishTexts("q", "", "x")
 	got := b.receive("q", 1)
 	res, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("q", got...), Delay: new(time.Hour)})
@@ -371,7 +372,7 @@ func TestLastAttemptIgnoresRetryDelay(t *testing.T) {
 
 func TestReleaseCountsNoAttempt(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
@@ -393,7 +394,7 @@ func TestReleaseCountsNoAttempt(t *testing.T) {
 func TestExtend(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	b.publishTexts("q", "", "x")
 	got := b.poll(commands.PollRequest{Queue: "q", Lease: brief})
 	res, until, err := b.Extend(ctx, commands.ExtendRequest{SettleRequest: settle("q", got...)})
@@ -412,7 +413,7 @@ func TestExtend(t *testing.T) {
 
 func TestPurge(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
@@ -439,7 +440,7 @@ func TestG9HeldAcksOfOtherQueues(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	hold := func(queue string) (free func()) {
-		b.declare(queue, commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+		b.declare(queue, spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 		b.publishTexts(queue, "", "1", "2")
 		got := b.receive(queue, 2)
 		open := begin(t, b.pool, `select leat.ack('`+queue+`', array['`+got[0].Receipt.String()+`'])`)
@@ -468,7 +469,7 @@ func TestG9HeldAcksOfOtherQueues(t *testing.T) {
 func TestNackWithAStack(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{MaxDeliveries: new(1)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{MaxDeliveries: new(1)})
 	b.publishTexts("q", "", "x")
 	_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("q", b.receive("q", 1)...), Stack: "\x00" + strings.Repeat("in charge\n", 9000)})
 	require.NoError(t, err)

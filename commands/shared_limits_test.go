@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -130,7 +131,7 @@ func TestOlderSnapshotCannotOverfillAQueue(t *testing.T) {
 			t.Run(fmt.Sprint(name, " after ", waiting), func(t *testing.T) {
 				t.Parallel()
 				c := newLimitedCrowd(t, fmt.Sprintf(`{"limit_messages": %d}`, waiting+1))
-				c.exchange("exchange", commands.Topic)
+				c.exchange("exchange", spec.Topic)
 				c.link("exchange", "c4", topic("#"))
 				for range waiting {
 					fill(c)

@@ -14,6 +14,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -212,7 +213,7 @@ func TestSharedWriteDoesNotBringBackAnErasedMessage(t *testing.T) {
 func TestSharedWriteDeliversDirectlyUnlessPaused(t *testing.T) {
 	t.Parallel()
 	c := newCrowd(t, "standard")
-	c.declare("causes", commands.Standard, commands.PolicyPatch{})
+	c.declare("causes", spec.Standard, commands.PolicyPatch{})
 	cause := c.publish("causes", commands.Message{})
 	requests := c.toEach("")
 	for i, name := range c.names {

@@ -16,6 +16,7 @@ import (
 	"leat/commands"
 	"leat/commands/internal/core"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -46,7 +47,7 @@ func withSlowPool(t *testing.T) (b broker, pool *slowPool, queues []commands.Cha
 	b = serve(t, connect(t, url, func(c *pgxpool.Config) { c.ConnConfig.Tracer = pool }), commands.Config{})
 	b.KeepSlowClaims()
 	for i := range 3 {
-		queues = append(queues, b.declare(fmt.Sprint("q", i), commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)}))
+		queues = append(queues, b.declare(fmt.Sprint("q", i), spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)}))
 	}
 	return b, pool, queues
 }

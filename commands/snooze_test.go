@@ -8,6 +8,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // A snoozed message keeps its attempt count, its order within its routing key and its TTL, even after the views are
@@ -21,7 +22,7 @@ func TestSnooze(t *testing.T) {
 		require.NoError(t, err)
 		return result
 	}
-	for queue, mode := range map[string]string{"f": commands.FIFO, "s": commands.Standard} {
+	for queue, mode := range map[string]string{"f": spec.FIFO, "s": spec.Standard} {
 		b.declare(queue, mode, commands.PolicyPatch{MaxDeliveries: new(1), Limit: commands.LimitPatch{Messages: new(int64(10))}})
 		b.publishTexts(queue, "k", "first")
 		for range 2 {

@@ -9,6 +9,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // A caller in psql sees only the text, which says what is wrong with which field. Programs
@@ -16,8 +17,8 @@ import (
 func TestRefusalsInSQL(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	exec(t, b.pool, `select leat.publish('q', '1'::bytea, dedup_id => 'known')`)
 	const none = -1
 	for call, want := range map[string]struct {

@@ -10,6 +10,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -17,7 +18,7 @@ import (
 func TestPayloadsFromSQL(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	pooled, err := b.pool.Acquire(ctx)
 	require.NoError(t, err)
 	defer pooled.Release()
@@ -93,7 +94,7 @@ func TestPayloadsFromSQL(t *testing.T) {
 func TestPayloadRefusedFromSQL(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	_, err := b.pool.Exec(ctx, `select leat.publish_batch('q', array['a', '\x'])`)
 	var refused *eventstore.Error
 	require.ErrorAs(t, eventstore.FromPg(err), &refused)

@@ -10,6 +10,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -21,7 +22,7 @@ func TestG2CommitWithoutStandby_System(t *testing.T) {
 	primary := dbtest.Cluster(t, small)
 	standby := dbtest.Standby(t, primary, small)
 	b := wired(t, primary.URL())
-	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	b.publish("q", commands.Message{})
 	held := b.receive("q", 1)[0]
 	calls := map[string]func() (again bool, err error){
@@ -79,7 +80,7 @@ func TestG7CallerLeavesBeforeTheStandbyResponds_System(t *testing.T) {
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
 	setup := serve(t, connect(t, server.URL()), commands.Config{})
 	setup.stream("s", commands.PolicyPatch{})
-	setup.declare("q", commands.Standard, commands.PolicyPatch{})
+	setup.declare("q", spec.Standard, commands.PolicyPatch{})
 	nameStandbys := func(names string) {
 		exec(t, setup.pool, fmt.Sprintf(`alter system set synchronous_standby_names = '%s'`, names))
 		exec(t, setup.pool, `select pg_reload_conf()`)
@@ -134,7 +135,7 @@ func TestG2PartlyStored_System(t *testing.T) {
 	dbtest.NoHostileLimit(t) // two open transactions publish to one queue
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
 	b := wired(t, server.URL())
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	open, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
 	defer func() { _ = open.Rollback(ctx) }()

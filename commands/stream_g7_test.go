@@ -13,6 +13,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -25,8 +26,8 @@ func TestG7OffsetsInCommitOrder(t *testing.T) {
 	b := setup(t)
 	other := serve(t, b.pool, commands.Config{})
 	s := b.stream("s", commands.PolicyPatch{})
-	b.exchange("x", commands.Fanout)
-	b.link("x", "s", commands.Match{})
+	b.exchange("x", spec.Fanout)
+	b.link("x", "s", spec.Match{})
 	const writers = 100
 
 	var (

@@ -11,13 +11,14 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
 // stream makes a stream.
 func (b broker) stream(name string, policy commands.PolicyPatch) commands.Channel {
 	b.t.Helper()
-	c, created, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: name, Kind: commands.Stream, Policy: policy})
+	c, created, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: name, Kind: spec.Stream, Policy: policy})
 	require.NoError(b.t, err)
 	require.True(b.t, created)
 	return c
@@ -73,9 +74,9 @@ func TestStreamPublish(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	s := b.stream("s", commands.PolicyPatch{})
-	require.Equal(t, commands.Stream, s.Kind)
+	require.Equal(t, spec.Stream, s.Kind)
 	require.Empty(t, s.Mode)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	for i, m := range []commands.Message{message("a", "one"), message("b", "two"), message("a", "")} {
 		res, err := b.Publish(ctx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{m}})
 		require.NoError(t, err)
@@ -175,13 +176,13 @@ func TestStreamDeclare(t *testing.T) {
 	s := b.stream("s", commands.PolicyPatch{Retention: commands.RetentionPatch{Age: &age, Messages: new(int64(10))}})
 	require.Equal(t, commands.Retention{Age: age, Messages: 10}, s.Policy.Retention)
 	again, created, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{
-		Name: "s", Kind: commands.Stream, Policy: commands.PolicyPatch{Retention: commands.RetentionPatch{Age: &age}},
+		Name: "s", Kind: spec.Stream, Policy: commands.PolicyPatch{Retention: commands.RetentionPatch{Age: &age}},
 	})
 	require.NoError(t, err)
 	require.False(t, created)
 	require.Equal(t, s, again)
 	_, _, err = b.DeclareChannel(ctx, "", commands.ChannelSpec{
-		Name: "s", Kind: commands.Stream, Policy: commands.PolicyPatch{Retention: commands.RetentionPatch{Bytes: new(int64(1))}},
+		Name: "s", Kind: spec.Stream, Policy: commands.PolicyPatch{Retention: commands.RetentionPatch{Bytes: new(int64(1))}},
 	})
 	require.Equal(t, "retention.bytes", refusal(t, err).Field)
 	require.Equal(t, eventstore.ChannelConflict, refusal(t, err).Code)
@@ -196,23 +197,23 @@ func TestStreamDeclare(t *testing.T) {
 
 	lease := time.Second
 	for field, spec := range map[string]commands.ChannelSpec{
-		"mode":               {Kind: commands.Stream, Mode: commands.FIFO},
-		"type":               {Kind: commands.Stream, Type: commands.Topic},
-		"lease":              {Kind: commands.Stream, Policy: commands.PolicyPatch{Lease: &lease}},
-		"circuit.threshold":  {Kind: commands.Stream, Policy: commands.PolicyPatch{Circuit: commands.CircuitPatch{Threshold: new(2)}}},
-		"retry.maxDelay":     {Kind: commands.Stream, Policy: commands.PolicyPatch{Retry: commands.RetryPatch{MaxDelay: &lease}}},
-		"deadLetterTo":       {Kind: commands.Stream, Policy: commands.PolicyPatch{DeadLetterTo: new("q")}},
-		"retention.age":      {Kind: commands.Stream, Policy: commands.PolicyPatch{Retention: commands.RetentionPatch{Age: new(-time.Second)}}},
-		"retention.messages": {Kind: commands.Stream, Policy: commands.PolicyPatch{Retention: commands.RetentionPatch{Messages: new(int64(-1))}}},
+		"mode":               {Kind: spec.Stream, Mode: spec.FIFO},
+		"type":               {Kind: spec.Stream, Type: spec.Topic},
+		"lease":              {Kind: spec.Stream, Policy: commands.PolicyPatch{Lease: &lease}},
+		"circuit.threshold":  {Kind: spec.Stream, Policy: commands.PolicyPatch{Circuit: commands.CircuitPatch{Threshold: new(2)}}},
+		"retry.maxDelay":     {Kind: spec.Stream, Policy: commands.PolicyPatch{Retry: commands.RetryPatch{MaxDelay: &lease}}},
+		"deadLetterTo":       {Kind: spec.Stream, Policy: commands.PolicyPatch{DeadLetterTo: new("q")}},
+		"retention.age":      {Kind: spec.Stream, Policy: commands.PolicyPatch{Retention: commands.RetentionPatch{Age: new(-time.Second)}}},
+		"retention.messages": {Kind: spec.Stream, Policy: commands.PolicyPatch{Retention: commands.RetentionPatch{Messages: new(int64(-1))}}},
 		"retention.bytes":    {Policy: commands.PolicyPatch{Retention: commands.RetentionPatch{Bytes: new(int64(1))}}},
-		"deliveryRate":       {Kind: commands.Exchange, Type: commands.Topic, Policy: commands.PolicyPatch{DeliveryRate: new(1.0)}},
+		"deliveryRate":       {Kind: spec.Exchange, Type: spec.Topic, Policy: commands.PolicyPatch{DeliveryRate: new(1.0)}},
 	} {
 		spec.Name = "bad"
 		_, _, err := b.DeclareChannel(ctx, "", spec)
 		require.Equal(t, eventstore.InvalidField, refusal(t, err).Code, field)
 		require.Equal(t, field, refusal(t, err).Field)
 	}
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	for name, patch := range map[string]commands.PolicyPatch{
 		"s": {MaxDeliveries: new(1)},
 		"q": {Retention: commands.RetentionPatch{Age: &age}},
@@ -272,16 +273,16 @@ func TestStreamDedup(t *testing.T) {
 func TestStreamLinks(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("x", commands.Topic)
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.exchange("x", spec.Topic)
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.stream("s", commands.PolicyPatch{})
 	b.stream("t", commands.PolicyPatch{})
 	b.link("x", "s", topic("#"))
 	b.link("x", "q", topic("b"))
-	b.link("f", "s", commands.Match{})
-	b.link("s", "t", commands.Match{})
-	b.link("t", "q", commands.Match{})
+	b.link("f", "s", spec.Match{})
+	b.link("s", "t", spec.Match{})
+	b.link("t", "q", spec.Match{})
 
 	b.publishTexts("x", "a", "1", "2", "3") // a batch whose messages differ only in their payloads
 	for _, m := range []commands.Message{message("b", "4"), {RoutingKey: "a", Payload: []byte("5"), Priority: 3, Delay: time.Hour, TTL: 2 * time.Hour}} {
@@ -308,11 +309,11 @@ func TestStreamLinks(t *testing.T) {
 func TestStreamCopiesInOrder(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("x", commands.Fanout)
+	b.exchange("x", spec.Fanout)
 	b.stream("s", commands.PolicyPatch{})
 	b.stream("t", commands.PolicyPatch{})
-	b.link("x", "s", commands.Match{})
-	b.link("x", "t", commands.Match{})
+	b.link("x", "s", spec.Match{})
+	b.link("x", "t", spec.Match{})
 	for range 3 {
 		_, err := b.pool.Exec(ctx, `
 			select leat_core.write_messages(c.id, true, '{k,k,k,k,l,k}',
@@ -333,11 +334,11 @@ func TestStreamCopiesInOrder(t *testing.T) {
 func TestStreamCopiesOfMixedTimes(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("x", commands.Fanout)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.exchange("x", spec.Fanout)
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.stream("s", commands.PolicyPatch{})
-	b.link("x", "q", commands.Match{})
-	b.link("x", "s", commands.Match{})
+	b.link("x", "q", spec.Match{})
+	b.link("x", "s", spec.Match{})
 	var (
 		messages []commands.Message
 		want     []string
@@ -354,21 +355,21 @@ func TestStreamCopiesOfMixedTimes(t *testing.T) {
 func TestStreamOrderLost(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
-	b.exchange("x", commands.Fanout)
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
+	b.exchange("x", spec.Fanout)
 	b.stream("s", commands.PolicyPatch{})
-	b.link("x", "s", commands.Match{})
-	b.link("s", "f", commands.Match{})
+	b.link("x", "s", spec.Match{})
+	b.link("s", "f", spec.Match{})
 	for _, target := range []string{"s", "x"} {
-		_, _, err := b.DeclareLink(ctx, "", commands.LinkSpec{Source: "q", Target: target})
+		_, _, err := b.DeclareLink(ctx, "", spec.LinkSpec{Source: "q", Target: target})
 		require.Equal(t, eventstore.OrderLost, refusal(t, err).Code)
 		require.ErrorContains(t, err, "q -> ")
 		_, err = b.AlterChannel(ctx, "", "q", commands.PolicyPatch{DeadLetterTo: &target})
 		require.Equal(t, eventstore.OrderLost, refusal(t, err).Code)
 		require.Equal(t, "deadLetterTo", refusal(t, err).Field)
 	}
-	_, _, err := b.DeclareLink(ctx, "", commands.LinkSpec{Source: "f", Target: "s"})
+	_, _, err := b.DeclareLink(ctx, "", spec.LinkSpec{Source: "f", Target: "s"})
 	require.Equal(t, eventstore.LinkCycle, refusal(t, err).Code)
 }
 
@@ -376,7 +377,7 @@ func TestStreamOrderLost(t *testing.T) {
 func TestStreamRedrive(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{MaxDeliveries: new(1)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{MaxDeliveries: new(1)})
 	b.stream("s", commands.PolicyPatch{})
 	b.publishTexts("q", "k", "one", "two", "three")
 	_, err := b.pool.Exec(ctx, `select leat.nack('q', array(select receipt from leat.poll('q')), 'deadLetter')`)

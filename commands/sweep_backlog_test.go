@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // overdueMessages fills two pages of a sweep, and begins a third.
@@ -40,7 +41,7 @@ func (b broker) sweepUntilPause() {
 
 func TestOverdueDelaysCatchUp(t *testing.T) {
 	t.Parallel()
-	b := fillOverdue(t, commands.Standard, `update leat.queue_runs set due_at = due_at - interval '2 hours'`)
+	b := fillOverdue(t, spec.Standard, `update leat.queue_runs set due_at = due_at - interval '2 hours'`)
 	b.sweepUntilPause()
 	require.Equal(t, overdueMessages, counted(t, b.pool, `select count(*) from leat.queue_runs where state = 0`))
 }
@@ -52,17 +53,17 @@ func TestOverdueTimersCatchUp_Long(t *testing.T) {
 		expire  = `update leat.queue_runs set expires_at = ` + overdue
 	)
 	for name, c := range map[string]struct{ mode, backdate, left string }{
-		"TTLs":        {commands.Standard, expire, `leat.queue_runs where state = 1`},
-		"FIFO TTLs":   {commands.FIFO, expire, `leat.queue_runs where state <= 1`},
-		"FIFO delays": {commands.FIFO, `update leat.lanes set due_at = ` + overdue, `leat.lanes where due_at < now()`},
-		"empty lanes": {commands.FIFO, `delete from leat.queue_runs; update leat.lanes set state = 3, due_at = ` + overdue, `leat.lanes`},
-		"leases": {commands.Standard, `update leat.queue_runs set state = 0;
+		"TTLs":        {spec.Standard, expire, `leat.queue_runs where state = 1`},
+		"FIFO TTLs":   {spec.FIFO, expire, `leat.queue_runs where state <= 1`},
+		"FIFO delays": {spec.FIFO, `update leat.lanes set due_at = ` + overdue, `leat.lanes where due_at < now()`},
+		"empty lanes": {spec.FIFO, `delete from leat.queue_runs; update leat.lanes set state = 3, due_at = ` + overdue, `leat.lanes`},
+		"leases": {spec.Standard, `update leat.queue_runs set state = 0;
 			select leat.poll('q', 1000) from generate_series(1, 3);
 			update leat.queue_runs set due_at = ` + overdue, `leat.queue_runs where state = 2`},
-		"dead letters": {commands.Standard, `update leat.channels set dead_letter_retention = '1 minute';
+		"dead letters": {spec.Standard, `update leat.channels set dead_letter_retention = '1 minute';
 			select leat_core.dead_letter_runs(c, now(), 'test', 'expired', null, array(select ctid from leat.queue_runs)) from leat.channels c;
 			update leat.queue_runs set died_at = died_at - interval '1 hour'`, `leat.queue_runs`},
-		"dedup IDs": {commands.Standard, `insert into leat.dedup select 1, n, n, now() - interval '1 hour' from generate_series(1, 20001) n`, `leat.dedup`},
+		"dedup IDs": {spec.Standard, `insert into leat.dedup select 1, n, n, now() - interval '1 hour' from generate_series(1, 20001) n`, `leat.dedup`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -83,15 +84,15 @@ func TestSweepIsBoundedByMessages(t *testing.T) {
 	)
 	forwarding := commands.PolicyPatch{DeadLetterExpired: new(true), DeadLetterTo: new("errors"), MaxDeliveries: new(1)}
 	for name, c := range map[string]struct{ mode, overdue string }{
-		"TTLs":      {commands.Standard, expire},
-		"FIFO TTLs": {commands.FIFO, expire},
-		"last attempts": {commands.Standard, `select leat.poll('q', 1000) from generate_series(1, 2);
+		"TTLs":      {spec.Standard, expire},
+		"FIFO TTLs": {spec.FIFO, expire},
+		"last attempts": {spec.Standard, `select leat.poll('q', 1000) from generate_series(1, 2);
 			update leat.queue_runs set due_at = now() - interval '1 s'`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
-			b.declare("errors", commands.Standard, commands.PolicyPatch{})
+			b.declare("errors", spec.Standard, commands.PolicyPatch{})
 			b.declare("neighbour", c.mode, commands.PolicyPatch{})
 			b.declare("q", c.mode, forwarding)
 			exec(t, b.pool, `select leat.publish_batch('q', array_agg('x'::text), array_agg((n / 100)::text))
@@ -115,8 +116,8 @@ func TestSweepIsBoundedByMessages(t *testing.T) {
 // A TTL that has just ended does not wait for the pages of another queue.
 func TestRecentExpiryPassesABacklog(t *testing.T) {
 	t.Parallel()
-	b := fillOverdue(t, commands.Standard, `update leat.queue_runs set expires_at = now()`)
-	b.declare("neighbour", commands.Standard, commands.PolicyPatch{})
+	b := fillOverdue(t, spec.Standard, `update leat.queue_runs set expires_at = now()`)
+	b.declare("neighbour", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("neighbour", "k", "x")
 	exec(t, b.pool, `update leat.queue_runs set expires_at = clock_timestamp() where expires_at is null; select leat.sweep(null)`)
 	require.Empty(t, b.states("neighbour"))
@@ -127,7 +128,7 @@ func TestRecentExpiryPassesABacklog(t *testing.T) {
 func TestFIFOPollLeavesAMassExpiryToTheSweeper(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	b.publishDocuments(1, 400)
 	exec(t, b.pool, `update leat.queue_runs set expires_at = now() where routing_key not in ('doc-00001', 'doc-00300', 'doc-00400')`)
 	b.publishDocuments(101, 1) // behind the last message that the poll expires itself
@@ -147,7 +148,7 @@ func TestFIFOPollLeavesAMassExpiryToTheSweeper(t *testing.T) {
 func TestSweepIsBoundedByHeldMessages_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.FIFO, commands.PolicyPatch{DeadLetterExpired: new(true)})
+	b.declare("q", spec.FIFO, commands.PolicyPatch{DeadLetterExpired: new(true)})
 	for range 3 {
 		fillSingly(t, b.pool, "q", 1000, false)
 	}
@@ -164,7 +165,7 @@ func TestSweepOfDeadLettersIsBounded(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, queue := range []string{"a", "b"} {
-		b.declare(queue, commands.Standard, commands.PolicyPatch{DeadLetterRetention: new(time.Hour)})
+		b.declare(queue, spec.Standard, commands.PolicyPatch{DeadLetterRetention: new(time.Hour)})
 		b.makeDead(queue, "k", numbered(40)...)
 	}
 	const sweep = `select leat_core.sweep_dead(now() + interval '2 hours', '-infinity', 2)`

@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -28,10 +29,10 @@ func setupTraced(t *testing.T) (broker, *tracetest.SpanRecorder) {
 func TestTraces(t *testing.T) {
 	t.Parallel()
 	b, recorder := setupTraced(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: commands.Exchange, Type: commands.Fanout})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: spec.Exchange, Type: spec.Fanout})
 	require.NoError(t, err)
-	_, _, err = b.DeclareLink(ctx, "test", commands.LinkSpec{Source: "x", Target: "q"})
+	_, _, err = b.DeclareLink(ctx, "test", spec.LinkSpec{Source: "x", Target: "q"})
 	require.NoError(t, err)
 
 	b.publish("x", commands.Message{Payload: []byte("1"), Headers: json.RawMessage(`{"a":1}`)})
@@ -63,7 +64,7 @@ func TestTraces(t *testing.T) {
 func TestTracesOfPublishers(t *testing.T) {
 	t.Parallel()
 	b, recorder := setupTraced(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	message := func(span string) commands.Message {
 		return commands.Message{DedupID: "d", Headers: json.RawMessage(`{"traceparent":"00-0af7651916cd43dd8448eb211c80319c-` + span + `-01"}`)}
 	}
@@ -85,7 +86,7 @@ func TestDeduplicationIgnoresTraceHeaders(t *testing.T) {
 	traces.Propagator, err = autoprop.TextMapPropagator("tracecontext", "b3", "b3multi", "jaeger", "xray", "ottrace")
 	require.NoError(t, err)
 	b := serve(t, dbtest.Borrow(t), commands.Config{Traces: traces})
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	message := func(name, value string) commands.Message {
 		return commands.Message{DedupID: name, Headers: json.RawMessage(`{"n":1,"` + name + `":"` + value + `"}`)}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // together starts calls one by one while a batcher is held, so that they form one batch in this order. It returns their errors.
@@ -56,11 +57,11 @@ func (b broker) transacting(t commands.Transaction, result *commands.Transaction
 // its cause and its place in the order.
 func TestG3G8TransactionsShareACommitAndFailAlone(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		b := setup(t)
 		b.declare("in", mode, commands.PolicyPatch{})
 		b.declare("out", mode, commands.PolicyPatch{})
-		b.declare("small", commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(1))}})
+		b.declare("small", spec.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(1))}})
 		b.stream("versions", commands.PolicyPatch{Versioned: new(true)})
 		b.publishTexts("in", "k", numbered(10)...)
 		in := b.receive("in", 10)
@@ -114,8 +115,8 @@ func TestG3G8TransactionsShareACommitAndFailAlone(t *testing.T) {
 func TestCommittedRefusalIsAnError(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("in", commands.Standard, commands.PolicyPatch{})
-	b.declare("small", commands.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(1))}})
+	b.declare("in", spec.Standard, commands.PolicyPatch{})
+	b.declare("small", spec.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(1))}})
 	b.stream("s", commands.PolicyPatch{})
 	b.publishTexts("in", "", numbered(3)...)
 	b.publishTexts("s", "", "0")
@@ -144,9 +145,9 @@ func TestPointCommitsShareACommit(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.stream("s", commands.PolicyPatch{})
-	b.declare("out", commands.Standard, commands.PolicyPatch{})
-	b.exchange("via", commands.Fanout)
-	b.link("via", "out", commands.Match{})
+	b.declare("out", spec.Standard, commands.PolicyPatch{})
+	b.exchange("via", spec.Fanout)
+	b.link("via", "out", spec.Match{})
 	ids := b.publish("s", commands.Message{Payload: []byte("0")}, commands.Message{Payload: []byte("1")})
 	exec(t, b.pool, `select leat.create_point('s', p) from unnest(array['a', 'b', 'c']) p`)
 	results := make([]commands.TransactionResult, 5)
@@ -173,7 +174,7 @@ func TestBlockedAndCancelledTransactionsLeaveTheirGroup(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for _, queue := range []string{"in", "locked", "out"} {
-		b.declare(queue, commands.FIFO, commands.PolicyPatch{})
+		b.declare(queue, spec.FIFO, commands.PolicyPatch{})
 	}
 	b.publishTexts("in", "k", numbered(4)...)
 	in := b.receive("in", 4)

@@ -10,6 +10,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // kept returns the first offset of a stream, and how many messages were trimmed.
@@ -38,13 +39,13 @@ func (b broker) waitKept(name string, want eventstore.Offset) {
 func TestStreamRetention(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("x", commands.Fanout)
+	b.exchange("x", spec.Fanout)
 	b.stream("messages", commands.PolicyPatch{Retention: commands.RetentionPatch{Messages: new(int64(3))}})
 	b.stream("bytes", commands.PolicyPatch{Retention: commands.RetentionPatch{Bytes: new(int64(10))}})
 	b.stream("both", commands.PolicyPatch{Retention: commands.RetentionPatch{Bytes: new(int64(1000)), Messages: new(int64(4))}})
 	b.stream("all", commands.PolicyPatch{})
 	for _, stream := range []string{"messages", "bytes", "both", "all"} {
-		b.link("x", stream, commands.Match{})
+		b.link("x", stream, spec.Match{})
 	}
 	b.publishTexts("x", "", "1", "22", "333", "4444")
 	b.publishTexts("x", "k", "55555")
@@ -88,9 +89,9 @@ func TestStreamRetentionByAge(t *testing.T) {
 func TestStreamRetentionInPages(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.exchange("x", commands.Fanout)
+	b.exchange("x", spec.Fanout)
 	s := b.stream("s", commands.PolicyPatch{})
-	b.link("x", "s", commands.Match{})
+	b.link("x", "s", spec.Match{})
 	b.publishTexts("x", "", numbered(3000)...)
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -43,11 +44,11 @@ func TestAscendingKeysStarveNobody(t *testing.T) {
 		backlog int
 		floor   bool // only then is a short queue read without the index by key
 	}{
-		"one at a time":   {commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)}, 5, false},
-		"many at a time":  {commands.Standard, commands.PolicyPatch{KeyConcurrency: new(100)}, 5, false},
-		"a short queue":   {commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)}, 5, true},
-		"priority ageing": {commands.Standard, commands.PolicyPatch{PriorityAgeing: new(time.Minute)}, 5, false},
-		"FIFO":            {commands.FIFO, commands.PolicyPatch{}, 5, false},
+		"one at a time":   {spec.Standard, commands.PolicyPatch{KeyConcurrency: new(1)}, 5, false},
+		"many at a time":  {spec.Standard, commands.PolicyPatch{KeyConcurrency: new(100)}, 5, false},
+		"a short queue":   {spec.Standard, commands.PolicyPatch{KeyConcurrency: new(1)}, 5, true},
+		"priority ageing": {spec.Standard, commands.PolicyPatch{PriorityAgeing: new(time.Minute)}, 5, false},
+		"FIFO":            {spec.FIFO, commands.PolicyPatch{}, 5, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -76,7 +77,7 @@ func TestKeysTakeTurnsInRounds(t *testing.T) {
 	t.Parallel()
 	for _, floor := range []bool{false, true} {
 		b := setup(t)
-		b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+		b.declare("q", spec.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
 		b.publishTexts("q", "b", numbered(10)...)
 		b.publishTexts("q", "d", numbered(10)...)
 		if floor {
@@ -102,13 +103,13 @@ func TestKeysTakeTurnsInRounds(t *testing.T) {
 func TestFilteredPollsStarveNobody(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
 	for _, key := range []string{"a", "b", "z"} {
 		b.publishTexts("q", key, numbered(5)...)
 	}
 	require.Equal(t, []string{"a", "z", "b"}, []string{b.serveNext(), b.serveNext("z"), b.serveNext()})
 
-	for mode, policy := range map[string]commands.PolicyPatch{commands.Standard: {KeyConcurrency: new(1)}, commands.FIFO: {}} {
+	for mode, policy := range map[string]commands.PolicyPatch{spec.Standard: {KeyConcurrency: new(1)}, spec.FIFO: {}} {
 		b := setup(t)
 		b.declare("q", mode, policy)
 		keys := []string{"c", "a", "d", "b"}
@@ -128,7 +129,7 @@ func TestFilteredPollsStarveNobody(t *testing.T) {
 func TestConcurrentClaimsLeaveNoKeyOut(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(100)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{KeyConcurrency: new(100)})
 	for _, key := range []string{"a", "b", "c", "d"} {
 		b.publishTexts("q", key, "x")
 		b.publishTexts("q", key, "x", "x")
@@ -146,7 +147,7 @@ func TestConcurrentClaimsLeaveNoKeyOut(t *testing.T) {
 func TestRoundOutlastsOtherTraffic(t *testing.T) {
 	t.Parallel()
 	b := setupOwn(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
 	b.publishTexts("q", "a", "x", "x")
 	b.publishTexts("q", "b", "x")
 	require.Equal(t, "a", b.serveNext())
@@ -159,7 +160,7 @@ func TestNoKeyWaitsForThreeRounds_Long(t *testing.T) {
 	t.Parallel()
 	random := dbtest.Random(t)
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
 	exec(t, b.pool, `select leat_core.raise_floor(leat_core.live_channel('q'))`)
 	backlog := map[string]int{}
 	passedBy := map[string]map[string]int{} // for each waiting key, how often each other key was served since its last turn
@@ -223,7 +224,7 @@ func TestKeysWithNothingToGivePassTheirTurn(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
-			b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+			b.declare("q", spec.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
 			b.publishDocuments(1, 302)
 			b.publishDocuments(301, 1)
 			block(b)
@@ -244,7 +245,7 @@ func TestKeysWithNothingToGivePassTheirTurn(t *testing.T) {
 func TestPollLocksNoRowsOfFullKeys(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
 	b.publishDocuments(1, 60)
 	require.Len(t, texts(t, b.pool, `select receipt from leat.poll('q', 60)`), 60)
 	b.publishDocuments(0, 62)
@@ -257,7 +258,7 @@ func TestPollLocksNoRowsOfFullKeys(t *testing.T) {
 func TestOpenReplaceHoldsUpOnlyItsKey(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+	b.declare("q", spec.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
 	b.publishDocuments(1, 3)
 	exec(t, b.pool, `select leat_core.raise_floor(leat_core.live_channel('q'))`)
 	replace := b.keepOpen(`select leat.cancel('q', $1), leat.publish('q', 'x', $1)`, document(1))
@@ -270,7 +271,7 @@ func TestOpenReplaceHoldsUpOnlyItsKey(t *testing.T) {
 func TestFilteredPollPassesExpiredBatches(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishDocuments(1, 2)
 	exec(t, b.pool, `update leat.queue_runs set expires_at = now()`)
 	b.publishDocuments(1, 2)

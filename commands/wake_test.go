@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // A SQL caller's publish notifies the brokers in its transaction, unless no broker runs or all of them use fast
@@ -13,7 +14,7 @@ import (
 func TestWakeAtCommit(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.stream("s", commands.PolicyPatch{})
 	conn, err := b.pool.Acquire(ctx)
 	require.NoError(t, err)
@@ -65,7 +66,7 @@ func TestWakeAtCommit(t *testing.T) {
 
 	// A settlement from SQL may make messages ready too: the next message of a FIFO key, or
 	// the same message again.
-	b.declare("f", commands.FIFO, commands.PolicyPatch{})
+	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	alive(false)
 	for _, sql := range []string{`select leat.ack('f', $1)`, `select leat.nack('f', $1, delay => '0')`, `select leat.release('f', $1)`} {
 		b.publishTexts("f", sql, "1", "2")
@@ -74,8 +75,8 @@ func TestWakeAtCommit(t *testing.T) {
 
 	// The broker wakes the consumers of its transactions itself, whether they share a commit or not. It does not know where
 	// links take a correction.
-	b.exchange("via", commands.Fanout)
-	b.link("via", "q", commands.Match{})
+	b.exchange("via", spec.Fanout)
+	b.link("via", "q", spec.Match{})
 	for _, cancel := range [][]commands.CancelRequest{nil, {{Queue: "f", RoutingKey: "none"}}} {
 		tx := forward("a", commands.Delivery{}, commands.Message{}, "via", "s")
 		tx.Ack, tx.Cancel = nil, cancel

@@ -18,6 +18,7 @@ import (
 
 	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
+	"leat/eventstore/spec"
 )
 
 // The retry delays that temporary errors suggest in RetryAfter.
@@ -258,9 +259,9 @@ func NoQueue(name, kind string) *Error {
 	e := NewError(ChannelNotFound, "There is no queue %q: it is ", name)
 	e.Subcode = domain.SubcodeWrongKind
 	switch kind {
-	case "stream":
+	case spec.Stream:
 		e.Message += fmt.Sprintf("a stream. Subscribe to it (/v1/streams/%s/subscribe, leat tail) instead.", name)
-	case "exchange":
+	case spec.Exchange:
 		e.Message += "an exchange, which stores nothing. Link it to a queue (leat link declare), and use that."
 	default:
 		e.Message += fmt.Sprintf("a channel of kind %s.", kind)

@@ -17,6 +17,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
 )
@@ -62,7 +63,7 @@ func failure[T any](_ T, err error) error { return err }
 
 func declaration(name string) commands.Change {
 	spec := map[byte]commands.ChannelSpec{
-		'f': {Mode: commands.FIFO}, 's': {Kind: commands.Stream}, 'x': {Kind: commands.Exchange, Type: commands.Fanout},
+		'f': {Mode: spec.FIFO}, 's': {Kind: spec.Stream}, 'x': {Kind: spec.Exchange, Type: spec.Fanout},
 	}[name[0]]
 	spec.Name = name
 	return commands.DeclareChannel{Spec: spec}
@@ -72,8 +73,8 @@ func declaration(name string) commands.Change {
 func (w *world) steps() (adding, removing []func() error) {
 	ctx := w.t.Context()
 	change := func(changes ...commands.Change) error { return failure(w.Change(ctx, "ann", changes...)) }
-	permissions := func() []commands.Permission {
-		return []commands.Permission{{Channels: w.pick("#", "q.*"), Rights: []string{w.pick("read", "publish")}}}
+	permissions := func() []spec.Permission {
+		return []spec.Permission{{Channels: w.pick("#", "q.*"), Rights: []string{w.pick("read", "publish")}}}
 	}
 	publish := func() error {
 		return w.sql(`select leat.publish($1, 'x', routing_key => $2, dedup_id => $3)`, w.channel(), w.name(), strconv.Itoa(w.random.IntN(50)))
@@ -83,9 +84,9 @@ func (w *world) steps() (adding, removing []func() error) {
 			return change(declaration("q1"), declaration("q2"), declaration("f1"), declaration("s1"), declaration("x1"))
 		},
 		func() error {
-			return change(commands.DeclareLink{Spec: commands.LinkSpec{Source: "x1", Target: w.pick("q1", "f1", "s1")}},
-				commands.DeclareLink{Spec: commands.LinkSpec{Source: "f1", Target: w.pick("q2", "s1"), Match: commands.Match{
-					Type: commands.MatchHeaders, Headers: json.RawMessage(`{"any": null, "n": 1}`),
+			return change(commands.DeclareLink{Spec: spec.LinkSpec{Source: "x1", Target: w.pick("q1", "f1", "s1")}},
+				commands.DeclareLink{Spec: spec.LinkSpec{Source: "f1", Target: w.pick("q2", "s1"), Match: spec.Match{
+					Type: spec.MatchHeaders, Headers: json.RawMessage(`{"any": null, "n": 1}`),
 				}}})
 		},
 		func() error {

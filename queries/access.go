@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
@@ -19,14 +20,8 @@ type User struct {
 	Disabled    bool
 	Claims      []string // OIDC claims, such as groups=platform; a token with any of them gets this user's rights
 	CreatedAt   time.Time
-	Permissions []Permission
+	Permissions []spec.Permission
 	HasPassword bool // according to the log, so it is also known for a past moment
-}
-
-// Permission gives rights on all channels whose name matches a pattern.
-type Permission struct {
-	Channels string   `json:"channels"`
-	Rights   []string `json:"rights"`
 }
 
 const usersSQL = `-- queries.Users

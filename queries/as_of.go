@@ -12,6 +12,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/priority"
+	"leat/eventstore/spec"
 	"leat/queries/internal/history"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
@@ -43,7 +44,7 @@ func (q *Queries) channelAt(ctx context.Context, name string, m Moment) (channel
 // queueAt returns the queue that had the name at the moment.
 func (q *Queries) queueAt(ctx context.Context, name string, m Moment) (eventstore.ChannelID, error) {
 	c, err := q.channelAt(ctx, name, m)
-	if err == nil && (c.Kind == kindExchange || c.Kind == kindStream) {
+	if err == nil && (c.Kind == spec.Exchange || c.Kind == spec.Stream) {
 		e := eventstore.NewError(eventstore.ChannelNotFound, "There was no queue %q at position %d: it was of the kind %s.", name, m.Position, c.Kind)
 		e.Subcode = domain.SubcodeWrongKind
 		return c.ID, e
@@ -119,7 +120,7 @@ func (q *Queries) ChannelsAsOf(ctx context.Context, m Moment) ([]ChannelStatus, 
 // ChannelAsOf returns the queue or exchange that had the name at the moment.
 func (q *Queries) ChannelAsOf(ctx context.Context, name string, m Moment) (c ChannelStatus, err error) {
 	found, err := q.channelAt(ctx, name, m)
-	if err == nil && found.Kind == kindStream {
+	if err == nil && found.Kind == spec.Stream {
 		err = request.InvalidField("asOf", "is for queues and exchanges: a stream keeps its own past, so read it from a time on")
 	}
 	if err == nil {

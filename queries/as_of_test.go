@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -102,7 +103,7 @@ func TestG1AsOfIsWhatWasThen_Long(t *testing.T) {
 	policy := commands.PolicyPatch{MaxDeliveries: new(2), Retry: commands.RetryPatch{BaseDelay: new(time.Hour), MaxDelay: new(time.Hour)}}
 	queues := []string{"s", "f"}
 	declare := func(name string) {
-		b.declare(name, commands.ChannelSpec{Mode: map[string]string{"s": commands.Standard, "f": commands.FIFO}[name], Policy: policy})
+		b.declare(name, commands.ChannelSpec{Mode: map[string]string{"s": spec.Standard, "f": spec.FIFO}[name], Policy: policy})
 	}
 	declare("s")
 	declare("f")

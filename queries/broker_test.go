@@ -8,6 +8,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -22,9 +23,9 @@ func TestG6FamilyByTheBroker(t *testing.T) {
 	b.declare("a", commands.ChannelSpec{Policy: commands.PolicyPatch{DeadLetterTo: new("graves")}})
 	b.declare("b", commands.ChannelSpec{})
 	b.declare("c", commands.ChannelSpec{})
-	for _, l := range []commands.LinkSpec{
-		{Source: "in", Target: "a", Match: commands.Match{Pattern: new("order.*")}},
-		{Source: "in", Target: "b", Match: commands.Match{Pattern: new("#")}, RewriteKey: new("all")},
+	for _, l := range []spec.LinkSpec{
+		{Source: "in", Target: "a", Match: spec.Match{Pattern: new("order.*")}},
+		{Source: "in", Target: "b", Match: spec.Match{Pattern: new("#")}, RewriteKey: new("all")},
 		{Source: "b", Target: "c"},
 	} {
 		_, _, err := b.broker.DeclareLink(t.Context(), "test", l)
@@ -74,7 +75,7 @@ func TestG6FamilyByTheBroker(t *testing.T) {
 func TestG6Circuit(t *testing.T) {
 	t.Parallel()
 	b := running(t)
-	b.declare("q", commands.ChannelSpec{Mode: commands.FIFO, Policy: commands.PolicyPatch{
+	b.declare("q", commands.ChannelSpec{Mode: spec.FIFO, Policy: commands.PolicyPatch{
 		Circuit: commands.CircuitPatch{CoolDown: new(100 * time.Millisecond)},
 	}})
 	list := b.publish("q", numbered(3)...)

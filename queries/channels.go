@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
@@ -207,7 +208,7 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 	switch {
 	case f.Limit < 0 || f.Limit > MaxLimit:
 		return page, request.InvalidField("limit", "must be from 1 to %d", MaxLimit)
-	case f.Kind != "" && !slices.Contains([]string{kindQueue, kindStream, kindExchange}, f.Kind):
+	case f.Kind != "" && !slices.Contains([]string{spec.Queue, spec.Stream, spec.Exchange}, f.Kind):
 		return page, request.InvalidField("kind", "must be queue, stream or exchange")
 	case f.Sort == "":
 		f.Sort = channelSorts[0]
@@ -305,18 +306,11 @@ func queueID(ctx context.Context, tx stmt.Querier, name string) (eventstore.Chan
 	switch {
 	case err != nil:
 		return 0, err
-	case c.Kind == kindExchange, c.Kind == kindStream:
+	case c.Kind == spec.Exchange, c.Kind == spec.Stream:
 		return 0, eventstore.NoQueue(name, c.Kind)
 	}
 	return c.ID, nil
 }
-
-// Kinds of channels.
-const (
-	kindQueue    = "queue"
-	kindExchange = "exchange"
-	kindStream   = "stream"
-)
 
 // channelRef is the id and the kind of a channel.
 type channelRef struct {

@@ -32,14 +32,14 @@ func (d Declared) Catalog() spec.Catalog {
 			c.Exclusive[ch.Name] = true
 		}
 		c.Channels[ch.Name] = spec.ChannelSpec{
-			Kind: omitDefault(ch.Kind, kindQueue), Mode: omitDefault(ch.Mode, "standard"), Type: ch.Type,
+			Kind: omitDefault(ch.Kind, spec.Queue), Mode: omitDefault(ch.Mode, spec.Standard), Type: ch.Type,
 			Policy: ch.Policy().Patch().Without(c.Defaults[ch.Kind+ch.Mode]), AMQP: amqpSpec(ch.AMQP),
 		}
 	}
 	for _, l := range d.Links {
-		s := spec.LinkSpec{Source: l.Source, Target: l.Target, Match: spec.Match(l.Match), RewriteKey: l.RewriteKey}
+		s := spec.LinkSpec{Source: l.Source, Target: l.Target, Match: l.Match, RewriteKey: l.RewriteKey}
 		s.Match.Type = omitDefault(s.Match.Type, spec.DefaultMatch(c.Channels[l.Source].Type))
-		s.Match.Mode = omitDefault(s.Match.Mode, "all")
+		s.Match.Mode = omitDefault(s.Match.Mode, spec.AllHeaders)
 		if !l.Enabled {
 			s.Enabled = &l.Enabled
 		}
@@ -62,7 +62,7 @@ func (d Declared) Catalog() spec.Catalog {
 // completePatch also has the settings that Policy.Patch omits while they are unset, so that a change can lead from or to that value.
 func (p *Channel) completePatch() spec.PolicyPatch {
 	unset := spec.PolicyPatch{ExpectedAlerts: &[]string{}}
-	if p.Kind != "exchange" {
+	if p.Kind != spec.Exchange {
 		unset.ExpectedWait = new(spec.Duration)
 	}
 	return p.Policy().Patch().Or(unset)
@@ -139,9 +139,9 @@ func scheduleSpec(r Schedule) (string, spec.ScheduleSpec) {
 }
 
 func userSpec(u User) (string, spec.UserSettings) {
-	s := spec.UserSettings{Role: omitDefault(u.Role, "application"), Claims: u.Claims}
+	s := spec.UserSettings{Role: omitDefault(u.Role, spec.RoleApplication), Claims: u.Claims}
 	for _, p := range u.Permissions {
-		s.Permissions = append(s.Permissions, spec.Permission(p))
+		s.Permissions = append(s.Permissions, p)
 	}
 	return u.Name, s
 }

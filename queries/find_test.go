@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -128,11 +129,11 @@ func TestFindText(t *testing.T) {
 func TestFind(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("shop", commands.ChannelSpec{Kind: commands.Exchange, Type: "topic"})
-	b.declare("billing", commands.ChannelSpec{Mode: commands.FIFO})
-	b.declare("audit", commands.ChannelSpec{Kind: commands.Stream})
+	b.declare("shop", commands.ChannelSpec{Kind: spec.Exchange, Type: "topic"})
+	b.declare("billing", commands.ChannelSpec{Mode: spec.FIFO})
+	b.declare("audit", commands.ChannelSpec{Kind: spec.Stream})
 	for _, target := range []string{"billing", "audit"} {
-		_, _, err := b.broker.DeclareLink(t.Context(), "test", commands.LinkSpec{Source: "shop", Target: target, Match: commands.Match{Type: "topic", Pattern: new("#")}})
+		_, _, err := b.broker.DeclareLink(t.Context(), "test", spec.LinkSpec{Source: "shop", Target: target, Match: spec.Match{Type: "topic", Pattern: new("#")}})
 		require.NoError(t, err)
 	}
 	b.publish("shop", commands.Message{Payload: []byte(`1`), RoutingKey: "a"}, commands.Message{

@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -15,7 +16,7 @@ func TestReturnAfterRetention_Long(t *testing.T) {
 	t.Parallel()
 	b := withSmallPartitions(t)
 	b.declare("billing", commands.ChannelSpec{Policy: commands.PolicyPatch{DeadLetterTo: new("q"), DeadLetterKey: new("error"), DeadLetterKeep: new(false)}})
-	b.declare("orders", commands.ChannelSpec{Kind: commands.Exchange, Type: commands.Fanout})
+	b.declare("orders", commands.ChannelSpec{Kind: spec.Exchange, Type: spec.Fanout})
 	b.exec(`select leat.declare_link('orders', 'billing'); select leat.publish_batch('orders', array['1', '2'], array['acked', 'order-2'])`)
 	b.ack("billing", b.poll("billing", 1))
 	b.nack("billing", b.poll("billing", 1), commands.DeadLetterAction, "no tax rate")
@@ -45,7 +46,7 @@ func TestReturnFromALargePublishAfterRetention_Long(t *testing.T) {
 	dbtest.Partitions(t, b.pool, 1<<17)
 	b.declare("q", commands.ChannelSpec{})
 	b.declare("billing", commands.ChannelSpec{Policy: commands.PolicyPatch{DeadLetterTo: new("q"), DeadLetterKeep: new(false)}})
-	b.declare("orders", commands.ChannelSpec{Kind: commands.Exchange, Type: commands.Fanout})
+	b.declare("orders", commands.ChannelSpec{Kind: spec.Exchange, Type: spec.Fanout})
 	b.exec(`select leat.declare_link('orders', 'billing'); alter sequence leat.position_seq increment 2500`)
 	b.exec(`select leat.publish_batch('orders', array['1', '2', '3'])`)
 	b.nack("billing", b.poll("billing", 3), commands.DeadLetterAction, "no tax rate")

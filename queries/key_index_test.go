@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/queries"
@@ -48,7 +49,7 @@ func keyedLog(t *testing.T) bench {
 		b.declare(name, commands.ChannelSpec{})
 	}
 	for target, key := range map[string]*string{"mirror": nil, "audit": new("renamed")} {
-		_, _, err := b.broker.DeclareLink(t.Context(), "test", commands.LinkSpec{Source: "orders", Target: target, RewriteKey: key})
+		_, _, err := b.broker.DeclareLink(t.Context(), "test", spec.LinkSpec{Source: "orders", Target: target, RewriteKey: key})
 		require.NoError(t, err)
 	}
 	return b

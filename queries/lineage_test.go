@@ -13,6 +13,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -142,7 +143,7 @@ func TestG6FanOut(t *testing.T) {
 func TestG6RecoveredTwice(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("q", commands.ChannelSpec{Mode: commands.FIFO})
+	b.declare("q", commands.ChannelSpec{Mode: spec.FIFO})
 	id := b.publish("q", numbered(1)...)[0]
 	all := fmt.Sprintf("{[1,%d]}", id)
 	for range 2 {

@@ -2,12 +2,12 @@ package queries
 
 import (
 	"context"
-	"encoding/json"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
@@ -17,18 +17,10 @@ type Link struct {
 	ID         eventstore.LinkID
 	Source     string
 	Target     string
-	Match      Match
+	Match      spec.Match
 	RewriteKey *string // nil: copies keep their routing key
 	Enabled    bool
 	DeclaredAt time.Time
-}
-
-// Match says which messages a link takes.
-type Match struct {
-	Type    string          // all, exact, topic, headers or unmatched
-	Pattern *string         // for the types exact and topic
-	Headers json.RawMessage // Headers and Mode apply only if Type is "headers"
-	Mode    string          // all or any
 }
 
 // LinksFilter selects links.

@@ -8,22 +8,23 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
 func TestLinks(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("e", commands.ChannelSpec{Kind: commands.Exchange, Type: commands.Topic})
+	b.declare("e", commands.ChannelSpec{Kind: spec.Exchange, Type: spec.Topic})
 	b.declare("q", commands.ChannelSpec{})
 	b.declare("r", commands.ChannelSpec{})
 	var want []queries.Link
 	for i := range 5 {
-		spec := commands.LinkSpec{Source: "e", Target: []string{"q", "r"}[i%2], Match: commands.Match{Pattern: new(fmt.Sprint(i))}}
-		l, _, err := b.broker.DeclareLink(t.Context(), "", spec)
+		declared := spec.LinkSpec{Source: "e", Target: []string{"q", "r"}[i%2], Match: spec.Match{Pattern: new(fmt.Sprint(i))}}
+		l, _, err := b.broker.DeclareLink(t.Context(), "", declared)
 		require.NoError(t, err)
 		want = append(want, queries.Link{
-			ID: l.ID, Source: l.Source, Target: l.Target, Match: queries.Match(l.Match), Enabled: true, DeclaredAt: l.DeclaredAt,
+			ID: l.ID, Source: l.Source, Target: l.Target, Match: spec.Match(l.Match), Enabled: true, DeclaredAt: l.DeclaredAt,
 		})
 	}
 	var all []queries.Link

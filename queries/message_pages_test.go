@@ -15,6 +15,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
 	"leat/queries/internal/history"
@@ -66,7 +67,7 @@ func TestPagesEqualSingleMessages(t *testing.T) {
 	t.Parallel()
 	b := setupOn(t, dbtest.New(t))
 	b.declare("q", commands.ChannelSpec{})
-	b.declare("s", commands.ChannelSpec{Kind: commands.Stream})
+	b.declare("s", commands.ChannelSpec{Kind: spec.Stream})
 	b.declare("dead", commands.ChannelSpec{})
 	lists := map[string][]eventstore.MessageID{"q": b.publish("q", numbered(60)...), "s": b.publish("s", numbered(20)...)}
 	lists["dead"] = b.publish("dead", numbered(16)...)

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -19,7 +20,7 @@ import (
 func TestPagesAreWhole_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	for _, mode := range []string{commands.Standard, commands.FIFO} {
+	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		b.declare(mode, commands.ChannelSpec{Mode: mode, Policy: commands.PolicyPatch{
 			Retry: commands.RetryPatch{BaseDelay: new(time.Hour), MaxDelay: new(time.Hour)},
 		}})
@@ -43,7 +44,7 @@ func stir(b bench, queue string) {
 		messages := numbered(25)
 		for i := range messages {
 			messages[i].RoutingKey = fmt.Sprint("k", random.IntN(20))
-			if queue == commands.Standard {
+			if queue == spec.Standard {
 				messages[i].Priority = random.IntN(3)
 			}
 			if random.IntN(5) == 0 {

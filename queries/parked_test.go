@@ -9,6 +9,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -16,7 +17,7 @@ import (
 // parkingStream declares a stream with points that park a message in the queue "parked" at its first failure.
 func (b bench) parkingStream(name string, points ...string) {
 	b.t.Helper()
-	b.declare(name, commands.ChannelSpec{Kind: commands.Stream})
+	b.declare(name, commands.ChannelSpec{Kind: spec.Stream})
 	b.declare("parked", commands.ChannelSpec{})
 	for _, point := range points {
 		b.exec(fmt.Sprintf(`select leat.create_point('%s', '%s')`, name, point))

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -18,7 +19,7 @@ import (
 func fill(t *testing.T, b bench) {
 	t.Helper()
 	b.declare("standard", commands.ChannelSpec{})
-	b.declare("fifo", commands.ChannelSpec{Mode: commands.FIFO})
+	b.declare("fifo", commands.ChannelSpec{Mode: spec.FIFO})
 	for _, sql := range []string{
 		`select leat.make_partitions()`,
 		`select leat.publish_batch(q, array_fill('\x31'::bytea, array[5000]), array(select (n % 2500)::text from generate_series(1, 5000) n))

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -20,7 +21,7 @@ func TestChannels(t *testing.T) {
 	b := setup(t)
 	b.declare("empty", commands.ChannelSpec{})
 	off := commands.CircuitPatch{Enabled: new(false)}
-	b.declare("full", commands.ChannelSpec{Mode: commands.FIFO, Policy: commands.PolicyPatch{Circuit: off}})
+	b.declare("full", commands.ChannelSpec{Mode: spec.FIFO, Policy: commands.PolicyPatch{Circuit: off}})
 	b.publish("full", numbered(5)...)
 	b.publish("full", commands.Message{Payload: []byte("1"), RoutingKey: "later", Delay: time.Hour})
 	b.nack("full", b.poll("full", 1), "deadLetter", "")
@@ -53,7 +54,7 @@ func TestChannels(t *testing.T) {
 func TestChannelPages(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("shop.stream", commands.ChannelSpec{Kind: commands.Stream})
+	b.declare("shop.stream", commands.ChannelSpec{Kind: spec.Stream})
 	for i, queue := range []string{"shop.Bills", "shop.mails", "shop.parcels", "other", "shop.empty"} {
 		b.declare(queue, commands.ChannelSpec{})
 		if n := []int{4, 3, 5, 7, 0}[i]; n > 0 {
@@ -108,9 +109,9 @@ func TestChannelPages(t *testing.T) {
 func TestOldestReadyCopy(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("from", commands.ChannelSpec{Kind: commands.Exchange, Type: commands.Fanout})
+	b.declare("from", commands.ChannelSpec{Kind: spec.Exchange, Type: spec.Fanout})
 	b.declare("to", commands.ChannelSpec{})
-	_, _, err := b.broker.DeclareLink(t.Context(), "test", commands.LinkSpec{Source: "from", Target: "to"})
+	_, _, err := b.broker.DeclareLink(t.Context(), "test", spec.LinkSpec{Source: "from", Target: "to"})
 	require.NoError(t, err)
 	b.publish("from", numbered(3)...)
 	to, err := b.Channel(t.Context(), "to")

@@ -7,6 +7,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -18,7 +19,7 @@ func TestG6Republished(t *testing.T) {
 	for _, name := range []string{"q", "waiting", "to"} {
 		b.declare(name, commands.ChannelSpec{})
 	}
-	b.declare("s", commands.ChannelSpec{Kind: commands.Stream})
+	b.declare("s", commands.ChannelSpec{Kind: spec.Stream})
 	republish := func(source string) {
 		_, err := b.broker.Republish(t.Context(), commands.RepublishRequest{Source: source, Target: "to", Actor: "auditor"})
 		require.NoError(t, err)

@@ -92,7 +92,7 @@ func channelChanges(e *revisions.Change, before, after *Channel) []spec.SettingC
 	before.Mode = after.Mode
 	from, to := spec.ChannelSpec{Policy: before.completePatch()}, spec.ChannelSpec{Policy: after.completePatch()}
 	if e.Before.Data == nil {
-		to = spec.ChannelSpec{Kind: after.Kind, Mode: omitDefault(after.Mode, "standard"), Type: after.Type, Policy: to.Policy.Without(from.Policy)}
+		to = spec.ChannelSpec{Kind: after.Kind, Mode: omitDefault(after.Mode, spec.Standard), Type: after.Type, Policy: to.Policy.Without(from.Policy)}
 		from = spec.ChannelSpec{}
 	}
 	return spec.SettingsOf(from).Until(spec.SettingsOf(to))

@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -47,9 +48,9 @@ func pattern(t testing.TB, text string) eventstore.Pattern {
 func TestStreamMessages(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("x", commands.ChannelSpec{Kind: commands.Exchange, Type: commands.Fanout})
-	b.declare("s", commands.ChannelSpec{Kind: commands.Stream})
-	_, _, err := b.broker.DeclareLink(t.Context(), "", commands.LinkSpec{Source: "x", Target: "s"})
+	b.declare("x", commands.ChannelSpec{Kind: spec.Exchange, Type: spec.Fanout})
+	b.declare("s", commands.ChannelSpec{Kind: spec.Stream})
+	_, _, err := b.broker.DeclareLink(t.Context(), "", spec.LinkSpec{Source: "x", Target: "s"})
 	require.NoError(t, err)
 	var want []string
 	add := func(channel string, keys ...string) {
@@ -103,7 +104,7 @@ func TestStreamMessages(t *testing.T) {
 func TestStreamMessagesRefused(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("s", commands.ChannelSpec{Kind: commands.Stream})
+	b.declare("s", commands.ChannelSpec{Kind: spec.Stream})
 	b.declare("q", commands.ChannelSpec{})
 	b.publish("s", numbered(3)...)
 	refused := func(stream string, start eventstore.Start) *eventstore.Error {
@@ -136,7 +137,7 @@ func TestStreamMessagesRefused(t *testing.T) {
 func TestStreamMessagesBytes(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("s", commands.ChannelSpec{Kind: commands.Stream})
+	b.declare("s", commands.ChannelSpec{Kind: spec.Stream})
 	for range 10 {
 		b.publish("s", commands.Message{Payload: []byte(strings.Repeat("x", 1<<20))})
 	}
@@ -148,7 +149,7 @@ func TestStreamMessagesBytes(t *testing.T) {
 func TestStreamStatus(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("s", commands.ChannelSpec{Kind: commands.Stream, Policy: commands.PolicyPatch{
+	b.declare("s", commands.ChannelSpec{Kind: spec.Stream, Policy: commands.PolicyPatch{
 		Retention: commands.RetentionPatch{Bytes: new(int64(100))},
 	}})
 	b.publish("s", numbered(12)...)
@@ -169,10 +170,10 @@ func TestStreamStatus(t *testing.T) {
 func TestStreamStory(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	b.declare("x", commands.ChannelSpec{Kind: commands.Exchange, Type: commands.Fanout})
-	b.declare("s", commands.ChannelSpec{Kind: commands.Stream})
+	b.declare("x", commands.ChannelSpec{Kind: spec.Exchange, Type: spec.Fanout})
+	b.declare("s", commands.ChannelSpec{Kind: spec.Stream})
 	b.declare("q", commands.ChannelSpec{})
-	for _, link := range []commands.LinkSpec{{Source: "x", Target: "s"}, {Source: "s", Target: "q"}} {
+	for _, link := range []spec.LinkSpec{{Source: "x", Target: "s"}, {Source: "s", Target: "q"}} {
 		_, _, err := b.broker.DeclareLink(t.Context(), "", link)
 		require.NoError(t, err)
 	}
@@ -226,7 +227,7 @@ func TestStreamStory(t *testing.T) {
 func BenchmarkStreamPage(t *testing.B) {
 	const pages = 20
 	b := setup(t)
-	b.declare("s", commands.ChannelSpec{Kind: commands.Stream})
+	b.declare("s", commands.ChannelSpec{Kind: spec.Stream})
 	for range pages {
 		b.publish("s", numbered(queries.MaxLimit)...)
 	}

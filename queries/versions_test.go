@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -20,10 +21,10 @@ func TestPagesOfAKeyStayTheSameWhenPartitionsClose_Long(t *testing.T) {
 	t.Parallel()
 	const keys = 10
 	b := setupOn(t, dbtest.NewYoung(t))
-	versioned := commands.ChannelSpec{Kind: commands.Stream}
+	versioned := commands.ChannelSpec{Kind: spec.Stream}
 	versioned.Policy.Versioned = new(true)
 	b.declare("s", versioned)
-	b.declare("in", commands.ChannelSpec{Kind: commands.Exchange, Type: commands.Fanout})
+	b.declare("in", commands.ChannelSpec{Kind: spec.Exchange, Type: spec.Fanout})
 	b.sql(`select leat.declare_link('in', 's')`)
 	random := dbtest.Random(t)
 	erase := func(r commands.EraseRequest) {

@@ -9,6 +9,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
+	"leat/eventstore/spec"
 )
 
 // streamState describes a stream as it is in the table.
@@ -131,7 +132,7 @@ func streamByID(ctx context.Context, pool *pgxpool.Pool, name string, channel ev
 	if gone := s.goneError(); gone != nil {
 		return s, gone
 	}
-	if s.kind != "stream" {
+	if s.kind != spec.Stream {
 		e := eventstore.NewError(eventstore.ChannelNotFound, "There is no stream %q: it is a channel of kind %s.", name, s.kind)
 		e.Subcode = domain.SubcodeWrongKind
 		return s, e

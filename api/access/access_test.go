@@ -24,6 +24,7 @@ import (
 	"leat/api/access"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/queries"
@@ -39,7 +40,7 @@ func setup(t testing.TB) (pool *pgxpool.Pool, guard *access.Guard, secret comman
 	pool = dbtest.Borrow(t)
 	broker := commands.New(commands.Config{Pool: pool, Logger: slog.New(slog.DiscardHandler)})
 	secret = commands.NewSecret()
-	_, err := broker.CreateUser(t.Context(), "test", commands.UserSpec{Name: "ann", Role: commands.RoleAdmin, Token: &secret})
+	_, err := broker.CreateUser(t.Context(), "test", commands.UserSpec{Name: "ann", Role: spec.RoleAdmin, Token: &secret})
 	require.NoError(t, err)
 	guard = access.New(access.Config{Commands: broker, Queries: queries.New(pool), Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, guard.Refresh(t.Context()))

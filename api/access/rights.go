@@ -2,8 +2,8 @@ package access
 
 import (
 	"leat/api"
-	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -40,8 +40,8 @@ func ForeignCause(id Identity) error {
 }
 
 var rightNames = map[Right]string{
-	Configure: commands.RightConfigure, Publish: commands.RightPublish, Consume: commands.RightConsume,
-	Recover: commands.RightRecover, Read: commands.RightRead, Cancel: commands.RightCancel, Operate: "operate", Administer: "administer", Review: "review",
+	Configure: spec.RightConfigure, Publish: spec.RightPublish, Consume: spec.RightConsume,
+	Recover: spec.RightRecover, Read: spec.RightRead, Cancel: spec.RightCancel, Operate: "operate", Administer: "administer", Review: "review",
 }
 
 // String lists the names of the rights.
@@ -60,10 +60,10 @@ func (r Right) String() string {
 
 // roleRights has the rights that a role gives on everything.
 var roleRights = map[string]Right{
-	commands.RoleAdmin:       OnChannel | Operate | Administer | Review | SignedIn,
-	commands.RoleOperator:    OnChannel | Operate | SignedIn,
-	commands.RoleAuditor:     Read | Review | SignedIn,
-	commands.RoleApplication: SignedIn,
+	spec.RoleAdmin:       OnChannel | Operate | Administer | Review | SignedIn,
+	spec.RoleOperator:    OnChannel | Operate | SignedIn,
+	spec.RoleAuditor:     Read | Review | SignedIn,
+	spec.RoleApplication: SignedIn,
 }
 
 // user is a user with its rights.

@@ -10,6 +10,7 @@ import (
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
 	"leat/commands/rabbitmq"
+	"leat/eventstore/spec"
 )
 
 // declareAttributes holds the parameters with which a client declared a queue or exchange. They are stored with the channel,
@@ -157,7 +158,7 @@ func normalizeBindingArguments(arguments codec.Table) codec.Table {
 }
 
 // bindingMatchRule converts a binding's key and arguments to the match rule of a link.
-func bindingMatchRule(source commands.Declared, key string, arguments codec.Table) (commands.Match, error) {
+func bindingMatchRule(source commands.Declared, key string, arguments codec.Table) (spec.Match, error) {
 	var values map[string]json.RawMessage
 	table, _ := toJSON(arguments)
 	text, err := json.Marshal(table)
@@ -165,11 +166,11 @@ func bindingMatchRule(source commands.Declared, key string, arguments codec.Tabl
 		err = json.Unmarshal(text, &values)
 	}
 	if err != nil {
-		return commands.Match{}, err
+		return spec.Match{}, err
 	}
 	match, err := rabbitmq.Match(source.Type, key, values)
 	if err != nil {
 		err = newFault(preconditionFailed, "%v", err)
 	}
-	return commands.Match(rabbitmq.Keyed(match, parseAttributes(source.AMQP).VHost, key)), err
+	return spec.Match(rabbitmq.Keyed(match, parseAttributes(source.AMQP).VHost, key)), err
 }

@@ -11,6 +11,7 @@ import (
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // directReplyQueue is the pseudo-queue of RabbitMQ's direct reply-to.
@@ -51,7 +52,7 @@ func (ch *channel) consume(m *codec.BasicConsume) error {
 	}
 	c := &consumer{
 		deliverySource: deliverySource{connection: ch.connection, queueChannelName: found.Name}, channel: ch, tag: m.ConsumerTag, noAck: m.NoAck,
-		queueID: found.ID, vhost: parseAttributes(found.AMQP).VHost, onAutoDeleteQueue: found.Kind == commands.Queue && parseAttributes(found.AMQP).AutoDelete,
+		queueID: found.ID, vhost: parseAttributes(found.AMQP).VHost, onAutoDeleteQueue: found.Kind == spec.Queue && parseAttributes(found.AMQP).AutoDelete,
 		exclusive: m.Exclusive, arguments: m.Arguments, onQuorumQueue: isQuorum(found), ended: make(chan struct{}), settleSignal: make(chan struct{}, 1),
 	}
 	ch.connection.warnAboutArguments(found.Name, consumerWarnings(m.Arguments))
@@ -101,7 +102,7 @@ func (c *consumer) prepareDeliveryLoop(m *codec.BasicConsume, found commands.Dec
 	if c.prefetch = c.channel.consumerPrefetch; c.prefetch == 0 || m.NoAck {
 		c.prefetch = maxUnacked
 	}
-	if found.Kind == commands.Stream {
+	if found.Kind == spec.Stream {
 		return c.subscribeToStream(m, c.prefetch)
 	}
 	priority, _ := integerOf(m.Arguments.Get("x-priority"))

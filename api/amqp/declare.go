@@ -9,6 +9,7 @@ import (
 	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // declaration is a queue or an exchange that does not exist yet.
@@ -48,7 +49,7 @@ func (c *connection) createQueueOrExchange(ctx context.Context, actor string, d 
 	t := d.vhost.Translate(d.Declaration)
 	a := d.attributes
 	a.PolicyArguments = append([]byte(nil), t.PolicyArguments...)
-	a.Keyed = d.exchangeType == commands.Headers
+	a.Keyed = d.exchangeType == spec.Headers
 	a.VHost = c.vhost
 	if t.Fallback.Name != "" {
 		fallback, err := c.server.Commands.Resolve(ctx, t.Fallback)

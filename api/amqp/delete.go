@@ -9,6 +9,7 @@ import (
 	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -127,7 +128,7 @@ func (c *connection) deleteChannel(name string, only commands.Precondition) erro
 func (c *connection) bindingSourcesOf(ctx context.Context, name string) (sources []commands.Declared, err error) {
 	links, _, err := c.server.Queries.Links(ctx, queries.LinksFilter{Target: name, Limit: queries.MaxLimit})
 	for _, l := range links {
-		if l.Match.Type == commands.MatchUnmatched {
+		if l.Match.Type == spec.MatchUnmatched {
 			continue // the link to an alternate exchange does not count as a binding
 		}
 		if source, err := c.server.Commands.Declared(ctx, l.Source); err == nil {
@@ -150,7 +151,7 @@ func (c *connection) deleteUnlessUsed(name string, only commands.Precondition) e
 
 // autoDeleteExchange deletes an auto-delete exchange that has no bindings left.
 func (c *connection) autoDeleteExchange(found commands.Declared) error {
-	if found.Kind != commands.Exchange || !parseAttributes(found.AMQP).AutoDelete {
+	if found.Kind != spec.Exchange || !parseAttributes(found.AMQP).AutoDelete {
 		return nil
 	}
 	return c.deleteUnlessUsed(found.Name, commands.Precondition{ID: found.ID, Unlinked: true})

@@ -12,6 +12,7 @@ import (
 	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -120,7 +121,7 @@ func (c *connection) relinkAlternateExchange(ctx context.Context, exchange comma
 		return nil
 	}
 	_, err := c.server.Commands.Change(ctx, c.actor, commands.DeclareLink{
-		SourceID: exchange.ID, Spec: commands.LinkSpec{Source: exchange.Name, Target: alternate, Match: commands.Match{Type: commands.MatchUnmatched}},
+		SourceID: exchange.ID, Spec: spec.LinkSpec{Source: exchange.Name, Target: alternate, Match: spec.Match{Type: spec.MatchUnmatched}},
 	})
 	if hasCode(err, eventstore.ChannelNotFound) || hasCode(err, eventstore.LinkCycle) {
 		return nil
@@ -132,8 +133,8 @@ func (c *connection) relinkAlternateExchange(ctx context.Context, exchange comma
 type binding struct {
 	source      commands.Declared
 	target      eventstore.ChannelID
-	spec        commands.LinkSpec
-	legacyMatch commands.Match // the link's match rule as earlier releases stored it, with plain JSON values
+	spec        spec.LinkSpec
+	legacyMatch spec.Match // the link's match rule as earlier releases stored it, with plain JSON values
 }
 
 // resolveBinding resolves the source and destination of a binding, and checks the rights on both. If the queue is exclusive to
@@ -166,7 +167,7 @@ func (ch *channel) resolveBinding(ctx context.Context, from, to string, toExchan
 		return b, err
 	}
 	b.target = target.ID
-	b.spec = commands.LinkSpec{Source: b.source.Name, Target: target.Name}
+	b.spec = spec.LinkSpec{Source: b.source.Name, Target: target.Name}
 	if b.spec.Match, err = bindingMatchRule(b.source, key, normalizeBindingArguments(arguments)); err == nil {
 		b.legacyMatch, err = bindingMatchRule(b.source, key, arguments)
 	}
@@ -244,7 +245,7 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 func (c *connection) linkIDsOfBinding(ctx context.Context, b binding) (ids []eventstore.LinkID, err error) {
 	filter := queries.LinksFilter{Source: b.spec.Source, Target: b.spec.Target, Limit: queries.MaxLimit}
 	earlier := b.legacyMatch
-	if b.source.Type == commands.Headers && !parseAttributes(b.source.AMQP).Keyed {
+	if b.source.Type == spec.Headers && !parseAttributes(b.source.AMQP).Keyed {
 		earlier.Pattern = nil
 	}
 	for {
@@ -264,7 +265,7 @@ func (c *connection) linkIDsOfBinding(ctx context.Context, b binding) (ids []eve
 	}
 }
 
-func sameMatchRule(l queries.Match, m commands.Match) bool {
+func sameMatchRule(l spec.Match, m spec.Match) bool {
 	if l.Type != m.Type || l.Mode != m.Mode || (l.Pattern == nil) != (m.Pattern == nil) || l.Pattern != nil && *l.Pattern != *m.Pattern {
 		return false
 	}

@@ -5,6 +5,7 @@ import (
 
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 func (ch *channel) handleBasicGet(m *codec.BasicGet) error {
@@ -12,7 +13,7 @@ func (ch *channel) handleBasicGet(m *codec.BasicGet) error {
 	if err != nil {
 		return err
 	}
-	if found.Kind != commands.Queue {
+	if found.Kind != spec.Queue {
 		return newFault(notImplemented, "basic.get not supported by stream queue '%s' in vhost '%s'", m.Queue, ch.connection.vhost)
 	}
 	broker := ch.connection.server.Commands

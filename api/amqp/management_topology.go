@@ -90,13 +90,13 @@ func (d localChannel) Bind(b rabbitmq.Binding) (rabbitmq.Binding, error) {
 		return b, err
 	}
 	c := d.connection
-	toExchange := b.DestinationType == commands.Exchange
+	toExchange := b.DestinationType == spec.Exchange
 	link, err := d.resolveBinding(c.workCtx, b.Source, b.Destination, toExchange, b.RoutingKey, arguments)
 	if err == nil {
 		err = d.bind(b.Source, b.Destination, toExchange, b.RoutingKey, arguments, true, nil)
 	}
 	to := rabbitmq.Address{VHost: c.vhost, Name: b.Destination, Exchange: toExchange}
-	stored, _ := rabbitmq.BindingOf(spec.LinkSpec{Match: spec.Match(link.spec.Match)}, c.exchangeAddress(b.Source), to)
+	stored, _ := rabbitmq.BindingOf(spec.LinkSpec{Match: link.spec.Match}, c.exchangeAddress(b.Source), to)
 	return stored, toManagementError(err)
 }
 
@@ -106,7 +106,7 @@ func (d localChannel) Unbind(b rabbitmq.Binding) error {
 	if err != nil {
 		return err
 	}
-	return toManagementError(d.unbind(b.Source, b.Destination, b.DestinationType == commands.Exchange, b.RoutingKey, arguments, true, nil))
+	return toManagementError(d.unbind(b.Source, b.Destination, b.DestinationType == spec.Exchange, b.RoutingKey, arguments, true, nil))
 }
 
 func bindingArguments(b rabbitmq.Binding) (codec.Table, error) {

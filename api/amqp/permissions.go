@@ -13,6 +13,7 @@ import (
 	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 func (c *connection) currentIdentity() access.Identity {
@@ -57,12 +58,12 @@ func (c *connection) authorizePublish(t publishTarget, channel string) error {
 // authorizeChange authorizes a change to a queue or exchange. It needs Leat's configure right, or RabbitMQ's permission for
 // op.
 func (c *connection) authorizeChange(op rabbitmq.Operation, found commands.Declared) error {
-	return c.authorize(access.Configure, found.Name, op, rabbitmq.AddressOf(c.vhost, found.Name, found.Kind == commands.Exchange))
+	return c.authorize(access.Configure, found.Name, op, rabbitmq.AddressOf(c.vhost, found.Name, found.Kind == spec.Exchange))
 }
 
 // authorizeBindingEnd authorizes a binding at its source or destination.
 func (c *connection) authorizeBindingEnd(op rabbitmq.Operation, end commands.Declared) error {
-	return c.authorize(entry.Link.Target(), end.Name, op, rabbitmq.AddressOf(c.vhost, end.Name, end.Kind == commands.Exchange))
+	return c.authorize(entry.Link.Target(), end.Name, op, rabbitmq.AddressOf(c.vhost, end.Name, end.Kind == spec.Exchange))
 }
 
 // checkVHostAccess checks that the user has access to the virtual host.

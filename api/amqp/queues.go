@@ -11,6 +11,7 @@ import (
 	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 func deepEqual(a, b any) bool { return reflect.DeepEqual(a, b) }
@@ -222,7 +223,7 @@ func (ch *channel) purgeQueue(m *codec.QueuePurge) error {
 		if err != nil {
 			return err
 		}
-		if found.Kind == commands.Stream {
+		if found.Kind == spec.Stream {
 			return newFault(notImplemented, "queue.purge not supported by stream %s", c.queueAddress(name))
 		}
 		purged, err := c.server.Commands.Purge(ctx, c.actor, found.Name)

@@ -21,6 +21,7 @@ import (
 	"leat/api/server"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/replication"
@@ -125,7 +126,7 @@ func TestOneStreamForAll(t *testing.T) {
 	requireSound(t, pool)
 
 	// A stream declared through Leat's API is visible over Durable Streams, but a queue is not.
-	_, err = b.DeclareChannel(t.Context(), "events", api.ChannelSpec{Kind: commands.Stream})
+	_, err = b.DeclareChannel(t.Context(), "events", api.ChannelSpec{Kind: spec.Stream})
 	require.NoError(t, err)
 	_, err = b.DeclareChannel(t.Context(), "orders", api.ChannelSpec{})
 	require.NoError(t, err)

@@ -6,6 +6,7 @@ import (
 
 	"leat/api"
 	"leat/api/access"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -42,7 +43,7 @@ func directEffects(channel *queries.ChannelStatus, held int64) (effects []api.De
 		effects = append(effects, api.DeletionEffect{Kind: kind, Detail: fmt.Sprintf(format, args...)})
 	}
 	switch channel.Kind {
-	case "queue":
+	case spec.Queue:
 		if held > 0 {
 			add("messages", "Its messages are removed: %d ready, %d delayed, %d in flight and %d dead. The log keeps their history.",
 				channel.Ready, channel.Delayed, channel.InFlight, channel.Dead)
@@ -52,7 +53,7 @@ func directEffects(channel *queries.ChannelStatus, held int64) (effects []api.De
 		} else {
 			add("consumers", "Any consumer that polls it gets an error.")
 		}
-	case "stream":
+	case spec.Stream:
 		if held > 0 {
 			add("messages", "Its messages (%d) are removed. The log keeps their history.", held)
 		}

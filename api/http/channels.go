@@ -10,6 +10,7 @@ import (
 	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -239,12 +240,12 @@ func channelFromQuery(c queries.Channel) api.Channel {
 func channelWithCounts(c queries.ChannelStatus) api.Channel {
 	channel := channelFromQuery(c.Channel)
 	switch c.Kind {
-	case commands.Stream:
+	case spec.Stream:
 		channel.Stream = &api.StreamStatus{
 			First: c.Stream.First, End: c.Stream.End, Messages: int64(c.Stream.End - c.Stream.First),
 			Bytes: c.Stream.Bytes, Points: c.Stream.Points, Closed: c.Stream.Closed, TrimmedUntil: utcOrNil(c.Stream.TrimmedUntil),
 		}
-	case commands.Queue:
+	case spec.Queue:
 		channel.Counts = countsOf(c)
 	}
 	return channel

@@ -5,8 +5,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -57,7 +57,7 @@ func counterValuesOf(c *queries.ChannelStatus, t queries.Totals) counterValues {
 // from streams.
 func (s *server) addStreamDeliveries(channels []queries.ChannelStatus, totals map[eventstore.ChannelID]queries.Totals) {
 	for i := range channels {
-		if c := &channels[i]; c.Kind == commands.Stream && s.Delivered != nil {
+		if c := &channels[i]; c.Kind == spec.Stream && s.Delivered != nil {
 			t := totals[c.ID]
 			t.Delivered = s.Delivered(c.ID)
 			totals[c.ID] = t
@@ -89,24 +89,24 @@ func newCounterDesc(kind, name, help string, place int) channelCounterDesc {
 
 var (
 	countersByChannelKind = map[string][]channelCounterDesc{
-		commands.Queue: {
-			newCounterDesc(commands.Queue, "published", "Messages that were published or routed to the queue.", indexPublished),
-			newCounterDesc(commands.Queue, "delivered", "Deliveries from the queue, including redeliveries.", indexDelivered),
-			newCounterDesc(commands.Queue, "acked", "Messages of the queue that were acked.", indexAcked),
-			newCounterDesc(commands.Queue, "failed_attempts", "Attempts that ended with a retry, an expired lease or a dead letter.", indexFailed),
-			newCounterDesc(commands.Queue, "expired", "Messages whose TTL expired, including those that then became dead letters.", indexExpired),
-			newCounterDesc(commands.Queue, "retention_removed", "Dead letters that deadLetterRetention has removed.", indexRemoved),
+		spec.Queue: {
+			newCounterDesc(spec.Queue, "published", "Messages that were published or routed to the queue.", indexPublished),
+			newCounterDesc(spec.Queue, "delivered", "Deliveries from the queue, including redeliveries.", indexDelivered),
+			newCounterDesc(spec.Queue, "acked", "Messages of the queue that were acked.", indexAcked),
+			newCounterDesc(spec.Queue, "failed_attempts", "Attempts that ended with a retry, an expired lease or a dead letter.", indexFailed),
+			newCounterDesc(spec.Queue, "expired", "Messages whose TTL expired, including those that then became dead letters.", indexExpired),
+			newCounterDesc(spec.Queue, "retention_removed", "Dead letters that deadLetterRetention has removed.", indexRemoved),
 		},
-		commands.Stream: {
-			newCounterDesc(commands.Stream, "published", "Messages that were published or routed to the stream.", indexPublished),
-			newCounterDesc(commands.Stream, "delivered", "Messages of the stream that this broker's subscribers got.", indexDelivered),
-			newCounterDesc(commands.Stream, "retention_removed", "Messages that retention has removed from the stream.", indexRemoved),
+		spec.Stream: {
+			newCounterDesc(spec.Stream, "published", "Messages that were published or routed to the stream.", indexPublished),
+			newCounterDesc(spec.Stream, "delivered", "Messages of the stream that this broker's subscribers got.", indexDelivered),
+			newCounterDesc(spec.Stream, "retention_removed", "Messages that retention has removed from the stream.", indexRemoved),
 		},
-		commands.Exchange: {newCounterDesc(commands.Exchange, "published", "Messages that were published to the exchange.", indexPublished)},
+		spec.Exchange: {newCounterDesc(spec.Exchange, "published", "Messages that were published to the exchange.", indexPublished)},
 	}
-	deadLetteredDesc       = prometheus.NewDesc("leat_queue_dead_lettered_total", "Messages that became dead letters.", []string{commands.Queue, "reason"}, nil)
+	deadLetteredDesc       = prometheus.NewDesc("leat_queue_dead_lettered_total", "Messages that became dead letters.", []string{spec.Queue, "reason"}, nil)
 	processingDurationDesc = prometheus.NewDesc("leat_queue_processing_duration_seconds",
-		"Time from a delivery to its ack, including the wait in the consumer's prefetch buffer.", []string{commands.Queue}, nil)
+		"Time from a delivery to its ack, including the wait in the consumer's prefetch buffer.", []string{spec.Queue}, nil)
 )
 
 // channelCounters turns channel totals into metrics. It is not safe for concurrent use.
@@ -121,7 +121,7 @@ type channelCounters struct {
 }
 
 func newChannelCounters() *channelCounters {
-	return &channelCounters{started: time.Now(), overflowTotals: map[string]*counterValues{commands.Queue: {}, commands.Stream: {}, commands.Exchange: {}}}
+	return &channelCounters{started: time.Now(), overflowTotals: map[string]*counterValues{spec.Queue: {}, spec.Stream: {}, spec.Exchange: {}}}
 }
 
 // metrics returns the Prometheus counters of the channels, which must be sorted by id.
@@ -154,7 +154,7 @@ func (n *counterValues) appendMetrics(list []prometheus.Metric, kind, name strin
 	for _, c := range countersByChannelKind[kind] {
 		list = append(list, prometheus.MustNewConstMetric(c.desc, prometheus.CounterValue, n[c.valueIndex], name))
 	}
-	if kind != commands.Queue {
+	if kind != spec.Queue {
 		return list
 	}
 	for i, reason := range deadLetterReasons {

@@ -10,8 +10,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
-	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -22,7 +22,7 @@ func TestCounterOfOthersOnlyGrows(t *testing.T) {
 	channels := make([]queries.ChannelStatus, maxSeriesPerMetric+3)
 	for i := range channels {
 		c := &channels[i]
-		c.ID, c.Name, c.Kind = eventstore.ChannelID(i), fmt.Sprint("q", i), commands.Queue
+		c.ID, c.Name, c.Kind = eventstore.ChannelID(i), fmt.Sprint("q", i), spec.Queue
 		totals[c.ID] = queries.Totals{Acked: 10}
 	}
 	channels[maxSeriesPerMetric+2].DeclaredAt = k.started.Add(time.Second)

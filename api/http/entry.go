@@ -7,9 +7,9 @@ import (
 	"leat/api"
 	"leat/api/access"
 	"leat/api/internal/entry"
-	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -35,7 +35,7 @@ func (s *server) authorizeRepublish(c *call, source, target string) (skipLinks b
 		return false, err
 	}
 	found, err := s.Commands.Declared(c.ctx(), target)
-	if err == nil && found.Kind != commands.Queue {
+	if err == nil && found.Kind != spec.Queue {
 		err = refusal
 	}
 	return true, err
@@ -56,7 +56,7 @@ func (s *server) authorizeResume(c *call, r *eventstore.Republish) error {
 		return err
 	}
 	links, _, err := s.Queries.Links(c.ctx(), queries.LinksFilter{Source: r.Target, Limit: 1})
-	if err == nil && (found.Kind != commands.Queue || len(links) > 0) {
+	if err == nil && (found.Kind != spec.Queue || len(links) > 0) {
 		return refusal
 	}
 	return err

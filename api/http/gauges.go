@@ -16,8 +16,8 @@ import (
 
 	"leat/api"
 	"leat/api/internal/alerts"
-	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -334,13 +334,13 @@ func (s *server) collectChannelGauges(ctx context.Context, r *gaugeSamples, now 
 	}
 	slices.SortFunc(channels, func(a, b queries.ChannelStatus) int { return cmp.Compare(a.ID, b.ID) }) // oldest first, so that only the newest fall beyond the cardinality limit
 	name := func(c *queries.ChannelStatus) []string { return []string{c.Name} }
-	collectGauges(r, queueGauges, []string{"queue"}, of(commands.Queue), name)
+	collectGauges(r, queueGauges, []string{"queue"}, of(spec.Queue), name)
 	s.collectBacklogGauges(ctx, r, state)
 	if unrouted, err := s.Queries.Unrouted(ctx, alerts.Recent); r.succeededOrLog(err) {
 		state.Unrouted = unrouted
-		collectGauges(r, exchangeGauges(unrouted), []string{"exchange"}, of(commands.Exchange), name)
+		collectGauges(r, exchangeGauges(unrouted), []string{"exchange"}, of(spec.Exchange), name)
 	}
-	collectGauges(r, streamGauges, []string{"stream"}, of(commands.Stream), name)
+	collectGauges(r, streamGauges, []string{"stream"}, of(spec.Stream), name)
 	if err == nil {
 		totals, err := s.Queries.Totals(ctx, "")
 		if r.succeededOrLog(err) {

@@ -6,8 +6,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"leat/api/internal/alerts"
-	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -37,7 +37,7 @@ func (r *gaugeSamples) addExpectations(state *alerts.State, channels []queries.C
 	}
 	exchanges := 0
 	for _, c := range channels {
-		if c.Kind == commands.Exchange && exchanges < maxSeriesPerMetric {
+		if c.Kind == spec.Exchange && exchanges < maxSeriesPerMetric {
 			exchanges++
 			labelled[c.Name] = true
 			delete(others.Unrouted, c.Name)
@@ -49,7 +49,7 @@ func (r *gaugeSamples) addExpectations(state *alerts.State, channels []queries.C
 			r.addExpectation(c.Kind, c.Name, state.Expectations[c.Name])
 		}
 	}
-	for _, kind := range []string{commands.Queue, commands.Stream, commands.Exchange} {
+	for _, kind := range []string{spec.Queue, spec.Stream, spec.Exchange} {
 		r.addExpectation(kind, overflowLabel, alerts.Expectation{Alerts: others.OnlyExpected(kind)})
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -30,7 +31,7 @@ func (s *server) declareLink(c *call) error {
 	if err := s.authorizeEntry(c, entry.Link, spec.Source, spec.Target); err != nil {
 		return err
 	}
-	link, created, err := s.Commands.DeclareLink(c.ctx(), c.actor, commands.LinkSpecOf(spec))
+	link, created, err := s.Commands.DeclareLink(c.ctx(), c.actor, spec)
 	if err != nil {
 		return err
 	}
@@ -182,7 +183,7 @@ func linkOf(l commands.Link) api.Link {
 
 func linkFromQuery(l queries.Link) api.Link {
 	return linkOf(commands.Link{
-		ID: l.ID, Source: l.Source, Target: l.Target, Match: commands.Match(l.Match),
+		ID: l.ID, Source: l.Source, Target: l.Target, Match: spec.Match(l.Match),
 		RewriteKey: l.RewriteKey, Enabled: l.Enabled, DeclaredAt: l.DeclaredAt,
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"leat/api"
 	"leat/api/access"
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 var getSessionDoc = operation{
@@ -17,11 +18,11 @@ var getSessionDoc = operation{
 func (s *server) getSession(c *call) error { return c.respond(http.StatusOK, s.sessionOf(c)) }
 
 func (s *server) sessionOf(c *call) api.Session {
-	session := api.Session{Role: commands.RoleAdmin, Permissions: []api.Permission{}, Features: []string{api.FeatureCauses}}
+	session := api.Session{Role: spec.RoleAdmin, Permissions: []api.Permission{}, Features: []string{api.FeatureCauses}}
 	if user, found := s.Access.User(c.identity); found {
 		session.User = user.Name
 		session.Role = user.Role
-		session.Permissions = permissionsOf(user.Permissions)
+		session.Permissions = emptyIfNil(user.Permissions)
 	}
 	return session
 }

@@ -47,16 +47,8 @@ func (s *server) listUsers(c *call) error {
 func userOf(u *queries.User) api.User {
 	return api.User{
 		Name: u.Name, Role: u.Role, Disabled: u.Disabled, Password: u.Password != "",
-		Permissions: permissionsOf(u.Permissions), Claims: emptyIfNil(u.Claims), CreatedAt: u.CreatedAt.UTC(),
+		Permissions: emptyIfNil(u.Permissions), Claims: emptyIfNil(u.Claims), CreatedAt: u.CreatedAt.UTC(),
 	}
-}
-
-func permissionsOf(list []queries.Permission) []api.Permission {
-	permissions := make([]api.Permission, len(list))
-	for i, p := range list {
-		permissions[i] = api.Permission(p)
-	}
-	return permissions
 }
 
 var createUserDoc = operation{
@@ -71,23 +63,23 @@ func (s *server) createUser(c *call) error {
 	if err := c.decodeBody(&wire); err != nil {
 		return err
 	}
-	spec := commands.UserSpec{
-		Name: wire.Name, Role: wire.Role, Password: wire.Password, Permissions: commands.PermissionsOf(wire.Permissions), Claims: wire.Claims,
+	declared := commands.UserSpec{
+		Name: wire.Name, Role: wire.Role, Password: wire.Password, Permissions: wire.Permissions, Claims: wire.Claims,
 	}
 	token := ""
 	if wire.Token {
 		secret := commands.NewSecret()
-		spec.Token = &secret
+		declared.Token = &secret
 		token = secret.Reveal()
 	}
-	created, err := s.Commands.CreateUser(c.ctx(), c.actor, spec)
+	created, err := s.Commands.CreateUser(c.ctx(), c.actor, declared)
 	if err != nil {
 		return err
 	}
 	s.refreshAccess(c)
 	// Build the response without another query, which could fail: this is the only chance to return the token.
 	return c.respond(http.StatusCreated, api.User{
-		Name: wire.Name, Role: cmp.Or(wire.Role, commands.RoleApplication), Password: wire.Password != "",
+		Name: wire.Name, Role: cmp.Or(wire.Role, spec.RoleApplication), Password: wire.Password != "",
 		Permissions: emptyIfNil(wire.Permissions), Claims: emptyIfNil(wire.Claims), CreatedAt: created.UTC(), Token: token,
 	})
 }
@@ -126,7 +118,7 @@ func (s *server) alterUser(c *call) error {
 	}
 	patch := commands.UserPatch{Role: wire.Role, Password: wire.Password, Disabled: wire.Disabled, Claims: wire.Claims}
 	if wire.Permissions != nil {
-		patch.Permissions = new(commands.PermissionsOf(*wire.Permissions))
+		patch.Permissions = wire.Permissions
 	}
 	if err := s.Commands.AlterUser(c.ctx(), c.actor, c.pathParam("user"), patch); err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore/domain"
+	"leat/eventstore/spec"
 )
 
 // Kind is the kind of channel that a topic uses.
@@ -29,11 +30,11 @@ const (
 func (k Kind) String() string {
 	switch k {
 	case Queues:
-		return "queue"
+		return spec.Queue
 	case Exchanges:
-		return "exchange"
+		return spec.Exchange
 	case Streams:
-		return "stream"
+		return spec.Stream
 	default:
 		return fmt.Sprintf("Kind(%d)", int(k))
 	}
@@ -81,9 +82,9 @@ func (t Topics) groupQueueName(topic, group string) string {
 func (t Topics) topicSpec() api.ChannelSpec {
 	switch t.Kind {
 	case Exchanges:
-		return api.ChannelSpec{Kind: "exchange", Type: "fanout"}
+		return api.ChannelSpec{Kind: spec.Exchange, Type: spec.Fanout}
 	case Streams:
-		return api.ChannelSpec{Kind: "stream", Policy: t.Policy}
+		return api.ChannelSpec{Kind: spec.Stream, Policy: t.Policy}
 	default:
 		return t.queueSpec()
 	}
@@ -98,20 +99,20 @@ const (
 )
 
 func (t Topics) queueSpec() api.ChannelSpec {
-	spec := api.ChannelSpec{Kind: "queue", Policy: t.Policy}
+	declared := api.ChannelSpec{Kind: spec.Queue, Policy: t.Policy}
 	if t.FIFO {
-		spec.Mode = "fifo"
+		declared.Mode = spec.FIFO
 	}
-	if spec.Policy.MaxDeliveries == nil {
-		spec.Policy.MaxDeliveries = new(maxDeliveries)
+	if declared.Policy.MaxDeliveries == nil {
+		declared.Policy.MaxDeliveries = new(maxDeliveries)
 	}
-	if spec.Policy.Retry.BaseDelay == nil {
-		spec.Policy.Retry.BaseDelay = new(baseRetryDelay)
+	if declared.Policy.Retry.BaseDelay == nil {
+		declared.Policy.Retry.BaseDelay = new(baseRetryDelay)
 	}
-	if spec.Policy.Retry.MaxDelay == nil {
-		spec.Policy.Retry.MaxDelay = new(max(maxRetryDelay, *spec.Policy.Retry.BaseDelay))
+	if declared.Policy.Retry.MaxDelay == nil {
+		declared.Policy.Retry.MaxDelay = new(max(maxRetryDelay, *declared.Policy.Retry.BaseDelay))
 	}
-	return spec
+	return declared
 }
 
 // declare creates a channel if it does not exist. An existing channel keeps its settings.
@@ -137,7 +138,7 @@ func declare(ctx context.Context, leat *client.Client, name string, spec api.Cha
 }
 
 func withArticle(kind string) string {
-	if kind == "exchange" {
+	if kind == spec.Exchange {
 		return "an " + kind
 	}
 	return "a " + kind

@@ -23,6 +23,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/archive/archivetest"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/projections/async"
@@ -40,7 +41,7 @@ func TestArchiveAgainstModel_Long(t *testing.T) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			m := &archiveModel{tiers: newTiers(t), random: rand.New(rand.NewPCG(seed, 0)), keys: []int{0, 1, 2, 3}, backups: map[string]func(){}}
 			m.exec(`select leat_core.declare_channel('copies', 'queue', 'fifo', '{}', 'test')`)
-			_, _, err := m.commands.DeclareLink(t.Context(), "test", commands.LinkSpec{Source: "q", Target: "copies"})
+			_, _, err := m.commands.DeclareLink(t.Context(), "test", spec.LinkSpec{Source: "q", Target: "copies"})
 			require.NoError(t, err)
 			steps := []func(){m.publish, m.publish, m.publish, m.ack, m.run, m.run, m.expire, m.expire, m.erase, m.erase, m.damage, m.kill, m.overlap, m.index}
 			for round := range dbtest.Rounds(2, 6) {

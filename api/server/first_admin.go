@@ -10,6 +10,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/safefile"
+	"leat/eventstore/spec"
 )
 
 // firstAdminName is the name of the first administrator.
@@ -65,7 +66,7 @@ func (b *broker) createAdmin(ctx context.Context, file string) (made bool, err e
 	if err := safefile.SyncDir(filepath.Dir(file)); err != nil { // after a crash, the draft is the only copy of the token
 		return false, err
 	}
-	_, err = b.commands.CreateUser(ctx, "leat", commands.UserSpec{Name: firstAdminName, Role: commands.RoleAdmin, Token: &secret})
+	_, err = b.commands.CreateUser(ctx, "leat", commands.UserSpec{Name: firstAdminName, Role: spec.RoleAdmin, Token: &secret})
 	if errors.Is(err, &eventstore.Error{Code: eventstore.UserConflict}) {
 		return false, nil // another broker was faster
 	}

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore/pgsession"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
 )
@@ -33,8 +34,8 @@ where x.step <= 2 or id > 10100
 order by id, x.step`
 
 func linkFromExchange(target string) commands.Change {
-	return commands.DeclareLink{Spec: commands.LinkSpec{
-		Source: "exchange", Target: target, Match: commands.Match{Type: commands.MatchTopic, Pattern: &target},
+	return commands.DeclareLink{Spec: spec.LinkSpec{
+		Source: "exchange", Target: target, Match: spec.Match{Type: spec.MatchTopic, Pattern: &target},
 	}}
 }
 
@@ -49,8 +50,8 @@ func catalogBroker(b *testing.B, large bool) (*commands.Broker, *pgxpool.Pool) {
 	go func() { stopped <- broker.Run(b.Context()) }()
 	b.Cleanup(func() { require.NoError(b, <-stopped) })
 	_, err = broker.Change(b.Context(), "test",
-		commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "exchange", Kind: commands.Exchange, Type: commands.Topic}},
-		commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "stream", Kind: commands.Stream}},
+		commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "exchange", Kind: spec.Exchange, Type: spec.Topic}},
+		commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "stream", Kind: spec.Stream}},
 		commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "temporary", Policy: commands.PolicyPatch{DeleteAfter: new(time.Hour)}}},
 		commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "queue"}}, linkFromExchange("queue"))
 	require.NoError(b, err)

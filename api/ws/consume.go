@@ -12,6 +12,7 @@ import (
 	"leat/api/internal/wire"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // Queues is the part of *commands.Broker that push consumers need.
@@ -136,9 +137,9 @@ func (c *consumer) sendRevoked(ctx context.Context, s *session, r commands.Revoc
 }
 
 func (h *consumeHandler) consumingFrame(c *consumer, log eventstore.LogID) api.ConsumingFrame {
-	mode := commands.Standard
+	mode := spec.Standard
 	if c.FIFO() {
-		mode = commands.FIFO
+		mode = spec.FIFO
 	}
 	return api.ConsumingFrame{
 		Type: api.FrameConsuming, Log: log, Queue: h.request.Queue, Mode: mode, Prefetch: h.request.Prefetch,

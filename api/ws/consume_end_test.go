@@ -21,6 +21,7 @@ import (
 	"leat/api/ws"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
 )
@@ -34,7 +35,7 @@ func TestDisconnectReleases(t *testing.T) {
 		"cut":    func(p *puller) { assert.NoError(p.t, p.conn.CloseNow()) },
 		"silent": func(*puller) {}, // this client reads nothing, so it sends no pongs
 	} {
-		for _, mode := range []string{commands.Standard, commands.FIFO} {
+		for _, mode := range []string{spec.Standard, spec.FIFO} {
 			t.Run(name+" "+mode, func(t *testing.T) {
 				t.Parallel()
 				f := newFarm(t, dbtest.Borrow(t), ws.Config{Ping: 200 * time.Millisecond, Pong: 5 * time.Second, Stuck: 5 * time.Second})
@@ -80,7 +81,7 @@ func consumeForEver(url string) {
 func TestKilledConsumer_System(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.New(t), ws.Config{})
-	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	f.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	f.publish("q", numbered(20)...)
 	process := exec.CommandContext(t.Context(), os.Args[0])
 	process.Env = append(os.Environ(), consumerEnv+"="+f.url+"/q?prefetch=20")
@@ -102,7 +103,7 @@ func TestKilledConsumer_System(t *testing.T) {
 func TestAcksBeforeTheEnd(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
-	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	f.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	f.publish("q", numbered(100)...)
 	p := f.consume("/q")
 	for _, d := range p.take(100)[:60] {
@@ -118,7 +119,7 @@ func TestConsumersOfTwoBrokers(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.Borrow(t)
 	a, b := newFarm(t, pool, ws.Config{}), newFarm(t, pool, ws.Config{})
-	a.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	a.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	a.publish("q", numbered(100)...)
 	var clients []*puller
 	for range 5 {
@@ -141,7 +142,7 @@ func TestConsumersOfTwoBrokers(t *testing.T) {
 func TestConsumerOutlastsLostViews(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
-	f.declare("q", commands.Standard, commands.PolicyPatch{})
+	f.declare("q", spec.Standard, commands.PolicyPatch{})
 	p := f.consume("/q")
 	_, err := f.pool.Exec(t.Context(), `select leat_core.lose_views()`)
 	require.NoError(t, err)
@@ -177,7 +178,7 @@ func TestConsumerOutlastsDatabase_System(t *testing.T) {
 		require.NoError(t, <-done)
 	})
 	f := newFarm(t, pool, ws.Config{})
-	f.declare("q", commands.Standard, commands.PolicyPatch{})
+	f.declare("q", spec.Standard, commands.PolicyPatch{})
 	p := f.consume("/q")
 	server.Kill()
 	trouble := p.expect(api.FrameError)
@@ -206,7 +207,7 @@ func TestConsumersComeAndGo(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.Borrow(t)
 	farms := []*farm{newFarm(t, pool, ws.Config{}), newFarm(t, pool, ws.Config{})}
-	farms[0].declare("q", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour)})
+	farms[0].declare("q", spec.FIFO, commands.PolicyPatch{Lease: new(time.Hour)})
 	const total = 400
 	messages := make([]commands.Message, total)
 	for i := range messages {

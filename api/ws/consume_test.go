@@ -13,13 +13,14 @@ import (
 	"leat/api/ws"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
 func TestConsume(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
-	f.declare("q", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour)})
+	f.declare("q", spec.FIFO, commands.PolicyPatch{Lease: new(time.Hour)})
 	p := &puller{client: (&site{t: t, url: f.url}).dial("/q?prefetch=3&consumer=me")}
 	first := p.expect(api.FrameConsuming)
 	require.Equal(t, pulled{Type: "consuming", Queue: "q", Mode: "fifo", Prefetch: 3, Lease: "1h0m0s", Consumer: "me"}, first)
@@ -58,7 +59,7 @@ func TestConsume(t *testing.T) {
 func TestPipelinedSettlementsShareCommits(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
-	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	f.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	const frames = 30
 	for _, c := range []struct{ frame, fields, event string }{
 		{"nack", `"delay":"1h","reason":"%d"`, "message.retried"},
@@ -98,7 +99,7 @@ func TestPipelinedSettlementsShareCommits(t *testing.T) {
 func TestPrefetchOverWebSocket(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{Heartbeat: 100 * time.Millisecond})
-	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	f.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	f.publish("q", numbered(10)...)
 	p := f.consume("/q?prefetch=1")
 	for i := range 10 {
@@ -131,7 +132,7 @@ func TestPrefetchOverWebSocket(t *testing.T) {
 func TestBadConsumerFrames(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
-	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	f.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	f.publish("q", "x")
 	for text, code := range map[string]eventstore.Code{
 		`{`:                               eventstore.InvalidRequest,
@@ -161,8 +162,8 @@ func TestRefusedSettlements(t *testing.T) {
 	t.Parallel()
 	out := &log{}
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{Logger: slog.New(slog.NewTextHandler(out, nil))})
-	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
-	f.declare("other", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	f.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	f.declare("other", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	f.publish("q", "x")
 	f.publish("other", "y")
 	p, other := f.consume("/q"), f.consume("/other")
@@ -198,8 +199,8 @@ func TestRefusedSettlements(t *testing.T) {
 func TestConsumeRefusals(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
-	f.declare("q", commands.Standard, commands.PolicyPatch{})
-	f.declare("gone", commands.Standard, commands.PolicyPatch{})
+	f.declare("q", spec.Standard, commands.PolicyPatch{})
+	f.declare("gone", spec.Standard, commands.PolicyPatch{})
 	dial := func(path string) *client { return (&site{t: t, url: f.url}).dial(path) }
 	dial("/nope").closed(api.CloseNotFound, eventstore.ChannelNotFound)
 	dial("/q?prefetch=0").closed(api.CloseBadRequest, eventstore.InvalidField)
@@ -209,7 +210,7 @@ func TestConsumeRefusals(t *testing.T) {
 	// Deleting a queue disconnects its consumer, even if the queue is declared again right away.
 	p := f.consume("/gone")
 	require.NoError(t, f.broker.DeleteChannel(t.Context(), "", "gone", true))
-	f.declare("gone", commands.Standard, commands.PolicyPatch{})
+	f.declare("gone", spec.Standard, commands.PolicyPatch{})
 	p.closed(api.CloseNotFound, eventstore.ChannelNotFound)
 	f.publish("gone", "x")
 	f.consume("/gone").take(1)
@@ -220,7 +221,7 @@ func TestConsumeRefusals(t *testing.T) {
 func TestLateAckOverWebSocket(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
-	f.declare("q", commands.Standard, commands.PolicyPatch{Retry: commands.RetryPatch{BaseDelay: new(time.Hour), MaxDelay: new(time.Hour)}})
+	f.declare("q", spec.Standard, commands.PolicyPatch{Retry: commands.RetryPatch{BaseDelay: new(time.Hour), MaxDelay: new(time.Hour)}})
 	f.publish("q", "1", "2")
 	p := f.consume("/q?prefetch=1&lease=1h")
 	first := p.take(1)
@@ -236,7 +237,7 @@ func TestLateAckOverWebSocket(t *testing.T) {
 func TestSilentConsumer(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
-	f.declare("q", commands.Standard, commands.PolicyPatch{MaxDeliveries: new(2), Retry: commands.RetryPatch{BaseDelay: new(time.Millisecond)}})
+	f.declare("q", spec.Standard, commands.PolicyPatch{MaxDeliveries: new(2), Retry: commands.RetryPatch{BaseDelay: new(time.Millisecond)}})
 	p := f.consume("/q?prefetch=1&lease=1h") // the window stays full until the broker, too, sees the lease end
 	f.publish("q", "x")
 	// The consumer goes silent after it has shortened its lease: it responds to pings only while reading.
@@ -252,7 +253,7 @@ func TestSilentConsumer(t *testing.T) {
 func TestShorterLeaseOfTheQueue(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{Heartbeat: 20 * time.Millisecond})
-	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	f.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	plain, flowing := f.consume("/q"), f.consume("/q")
 	flowing.send(`{"type":"flow","paused":true}`)
 	_, err := f.broker.AlterChannel(t.Context(), "", "q", commands.PolicyPatch{Lease: new(time.Minute)})
@@ -269,7 +270,7 @@ func TestMoreAttemptsFollowsThePolicy(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{Heartbeat: 20 * time.Millisecond})
 	retry := commands.RetryPatch{BaseDelay: new(time.Millisecond)}
-	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(10), Retry: retry})
+	f.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(10), Retry: retry})
 	worker := f.consume("/q")
 	witness := f.consume("/q") // the shorter lease closes its connection once the broker has read the new policy
 	witness.send(`{"type":"flow","paused":true}`)

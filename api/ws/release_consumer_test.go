@@ -11,6 +11,7 @@ import (
 	"leat/api/ws"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -21,7 +22,7 @@ func TestHungConsumers(t *testing.T) {
 	pool := dbtest.Borrow(t)
 	f, operator := newFarm(t, pool, ws.Config{}), newFarm(t, pool, ws.Config{})
 	hang := func(queue, query string) (*puller, []api.Delivery) {
-		f.declare(queue, commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+		f.declare(queue, spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 		f.publish(queue, "1", "2")
 		p := f.consume("/" + queue + "?consumer=worker" + query)
 		return p, p.take(2)
@@ -105,7 +106,7 @@ func TestHungConsumers(t *testing.T) {
 	})
 
 	t.Run("a timeout that shortens the lease makes clients reconnect", func(t *testing.T) {
-		f.declare("altered", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+		f.declare("altered", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 		quick := newFarm(t, pool, ws.Config{Heartbeat: 50 * time.Millisecond})
 		p := quick.consume("/altered")
 		_, err := operator.broker.AlterChannel(t.Context(), "ann", "altered", commands.PolicyPatch{ProcessingTimeout: new(time.Minute)})

@@ -11,6 +11,7 @@ import (
 	"leat/api"
 	"leat/api/ws"
 	"leat/commands"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -19,7 +20,7 @@ func TestSlowLinkSkipsWhatWasTakenBack(t *testing.T) {
 	t.Parallel()
 	const messages = 16 // of 1 MB: more than the sockets buffer, and one claim
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
-	f.declare("q", commands.Standard, commands.PolicyPatch{})
+	f.declare("q", spec.Standard, commands.PolicyPatch{})
 	f.publish("q", slices.Repeat([]string{strings.Repeat("x", 1_000_000)}, messages)...)
 	p := f.consume("/q?lease=1s")
 	p.send(`{"type":"working"}`)
@@ -40,7 +41,7 @@ func TestSlowLinkSendsWhatIsStillHeld(t *testing.T) {
 	t.Parallel()
 	const messages = 16
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
-	f.declare("q", commands.Standard, commands.PolicyPatch{})
+	f.declare("q", spec.Standard, commands.PolicyPatch{})
 	f.publish("q", slices.Repeat([]string{strings.Repeat("x", 1_000_000)}, messages)...)
 	p := f.consume("/q?lease=1h")
 	frame := p.expect(api.FrameDeliveries)

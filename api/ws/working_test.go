@@ -12,6 +12,7 @@ import (
 	"leat/api/ws"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
@@ -29,7 +30,7 @@ func TestLostConsumer(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
 	retry := commands.RetryPatch{BaseDelay: new(time.Millisecond)}
-	f.declare("q", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(2), Retry: retry})
+	f.declare("q", spec.FIFO, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(2), Retry: retry})
 	f.publish("q", "done", "poison", "prefetched")
 	p := f.consume("/q")
 	first := p.take(3)
@@ -53,7 +54,7 @@ func TestShutdownSparesHandlers(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.Borrow(t)
 	a, b := newFarm(t, pool, ws.Config{}), newFarm(t, pool, ws.Config{})
-	a.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	a.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	a.publish("q", "running", "prefetched")
 	p := a.consume("/q")
 	running := p.take(2)[:1]
@@ -69,7 +70,7 @@ func TestShutdownSparesHandlers(t *testing.T) {
 func TestStalledConsumer(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
-	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(1)})
+	f.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(1)})
 	f.publish("q", "running", "prefetched")
 	p := f.consume("/q?lease=10s")
 	p.send(`{"type":"flow","paused":false}`)
@@ -93,7 +94,7 @@ func TestStallBeforeTheStartIsReported_Long(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			f := newFarm(t, dbtest.Borrow(t), ws.Config{})
-			f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(1)})
+			f.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(1)})
 			f.publish("q", "poison")
 			stall := func(lease string) (*puller, []api.Delivery) {
 				p := f.consume("/q?lease=" + lease)
@@ -123,7 +124,7 @@ func TestStallBeforeTheStartIsReported_Long(t *testing.T) {
 func TestLateExtensionOfPrefetchedMessages(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
-	f.declare("q", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour)})
+	f.declare("q", spec.FIFO, commands.PolicyPatch{Lease: new(time.Hour)})
 	f.publish("q", "running", "behind")
 	p := f.consume("/q?lease=8s")
 	held := p.take(2)
@@ -137,7 +138,7 @@ func TestLateExtensionOfPrefetchedMessages(t *testing.T) {
 func TestPrefetchIsBoundedByBytes_Long(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{Heartbeat: 100 * time.Millisecond})
-	f.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	f.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	p := f.consume("/q")
 	p.conn.SetReadLimit(-1)
 	p.send(`{"type":"working"}`)

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"leat/commands/internal/catalog"
 	"leat/commands/internal/check"
 	"leat/eventstore/spec"
 )
@@ -59,19 +58,19 @@ func Warnings(exchange bool, arguments map[string]any) (warnings []string) {
 // Match translates the routing key and arguments of a binding to an exchange of this type.
 func Match(exchangeType, key string, arguments map[string]json.RawMessage) (m spec.Match, err error) {
 	switch exchangeType {
-	case catalog.Direct:
-		return spec.Match{Type: catalog.MatchExact, Pattern: &key}, nil
-	case catalog.Topic:
-		return spec.Match{Type: catalog.MatchTopic, Pattern: &key}, nil
-	case catalog.Fanout:
-		return spec.Match{Type: catalog.MatchAll}, nil
+	case spec.Direct:
+		return spec.Match{Type: spec.MatchExact, Pattern: &key}, nil
+	case spec.Topic:
+		return spec.Match{Type: spec.MatchTopic, Pattern: &key}, nil
+	case spec.Fanout:
+		return spec.Match{Type: spec.MatchAll}, nil
 	}
-	given := catalog.AllHeaders
+	given := spec.AllHeaders
 	if text := arguments["x-match"]; text != nil {
 		err = json.Unmarshal(text, &given)
 	}
 	mode, withX := strings.CutSuffix(given, "-with-x")
-	if err != nil || mode != catalog.AllHeaders && mode != catalog.AnyHeader {
+	if err != nil || mode != spec.AllHeaders && mode != spec.AnyHeader {
 		return m, fmt.Errorf("invalid x-match field value %s; expected all, any, all-with-x or any-with-x", arguments["x-match"])
 	}
 	wanted := map[string]json.RawMessage{}
@@ -81,7 +80,7 @@ func Match(exchangeType, key string, arguments map[string]json.RawMessage) (m sp
 		}
 	}
 	headers, err := json.Marshal(wanted)
-	return spec.Match{Type: catalog.MatchHeaders, Mode: mode, Headers: headers}, err
+	return spec.Match{Type: spec.MatchHeaders, Mode: mode, Headers: headers}, err
 }
 
 // ParseAge reads an age as RabbitMQ writes it: 7D, for example.
@@ -188,7 +187,7 @@ func (s *argumentParser) translateQueue(vhost string) (c spec.ChannelSpec, fallb
 	kind := *cmp.Or(s.takeText("x-queue-type"), new("classic"))
 	switch kind {
 	case "stream":
-		c.Kind = catalog.Stream
+		c.Kind = spec.Stream
 		c.Policy.Retention = s.translateRetention()
 		return c, ""
 	case "classic", "quorum":

@@ -6,16 +6,15 @@ import (
 	"maps"
 	"strings"
 
-	"leat/commands/internal/catalog"
 	"leat/eventstore/spec"
 )
 
 // DeclarationOf returns the declaration of a channel in a virtual host.
 func DeclarationOf(vhost, channel string, c spec.ChannelSpec) Declaration {
 	a := cmp.Or(c.AMQP, &spec.AMQPSpec{})
-	d := Declaration{Address: AddressOf(vhost, channel, c.Kind == catalog.Exchange), Arguments: map[string]any{}, AutoDelete: a.AutoDelete}
+	d := Declaration{Address: AddressOf(vhost, channel, c.Kind == spec.Exchange), Arguments: map[string]any{}, AutoDelete: a.AutoDelete}
 	maps.Copy(d.Arguments, ParseArguments(a.Arguments))
-	if c.Kind == catalog.Stream {
+	if c.Kind == spec.Stream {
 		d.Arguments[queueTypeKey] = stream
 	}
 	return d
@@ -23,7 +22,7 @@ func DeclarationOf(vhost, channel string, c spec.ChannelSpec) Declaration {
 
 // Warning describes what is valid in a channel's declaration but probably unintended, including its AMQP arguments, or returns "".
 func Warning(c spec.ChannelSpec) string {
-	if c.Mode == "fifo" && c.Policy.Circuit.Enabled == nil {
+	if c.Mode == spec.FIFO && c.Policy.Circuit.Enabled == nil {
 		c.Policy.Circuit.Enabled = new(true) // the default, which the policy alone does not show
 	}
 	warning := c.Warning()
@@ -64,7 +63,7 @@ func BindingOf(l spec.LinkSpec, from, to Address) (b Binding, ok bool) {
 				withX = "-with-x"
 			}
 		}
-		b.Arguments["x-match"], _ = json.Marshal(cmp.Or(l.Match.Mode, catalog.AllHeaders) + withX) // a string always has a JSON form
+		b.Arguments["x-match"], _ = json.Marshal(cmp.Or(l.Match.Mode, spec.AllHeaders) + withX) // a string always has a JSON form
 	}
-	return b, from.Exchange && from.VHost == to.VHost && l.Match.Type != catalog.MatchUnmatched && (l.Enabled == nil || *l.Enabled)
+	return b, from.Exchange && from.VHost == to.VHost && l.Match.Type != spec.MatchUnmatched && (l.Enabled == nil || *l.Enabled)
 }

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"leat/commands/internal/catalog"
 	"leat/eventstore"
 	"leat/eventstore/literal"
 	"leat/eventstore/spec"
@@ -143,7 +142,7 @@ func ExchangeType(declared string, arguments map[string]any) string {
 	if declared == delayedExchangeType {
 		declared, _ = arguments[delayedTypeKey].(string)
 	}
-	if !slices.Contains([]string{catalog.Direct, catalog.Fanout, catalog.Topic, catalog.Headers}, declared) {
+	if !slices.Contains([]string{spec.Direct, spec.Fanout, spec.Topic, spec.Headers}, declared) {
 		return ""
 	}
 	return declared
@@ -275,7 +274,7 @@ func (c *converter) importBinding(b Binding) {
 	match = Keyed(match, c.channelNameHolders[source].VHost, b.RoutingKey)
 	// Omit default values.
 	match.Type = ""
-	match.Mode = strings.TrimPrefix(match.Mode, catalog.AllHeaders)
+	match.Mode = strings.TrimPrefix(match.Mode, spec.AllHeaders)
 	if made := (spec.LinkSpec{Source: source, Target: target, Match: match}); !c.seenLinks[made.Name()] {
 		c.result.Links = append(c.result.Links, made)
 		c.seenLinks[made.Name()] = true

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"leat/commands/internal/catalog"
 	"leat/eventstore/spec"
 )
 
@@ -94,7 +93,7 @@ func (c *converter) importUsers() {
 		c.result.Users = users
 		for tag := range strings.FieldsFuncSeq(fmt.Sprint(u.Tags), func(r rune) bool { return strings.ContainsRune("[], ", r) }) {
 			if tag == "administrator" { // map to Leat's admin role, since RabbitMQ administrators can grant themselves any right
-				users[u.Name] = spec.UserSettings{Role: catalog.RoleAdmin}
+				users[u.Name] = spec.UserSettings{Role: spec.RoleAdmin}
 				c.warn("is an administrator, with all rights in all virtual hosts", about)
 			} else if u.Tags != nil && tag != "management" {
 				c.warn("the tag "+tag+" was left out", about)

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"leat/commands/internal/catalog"
 	"leat/eventstore"
 	"leat/eventstore/spec"
 )
@@ -25,8 +24,8 @@ func Prefix(vhost string) string {
 // BuiltIn returns the type of an exchange that every virtual host has, or "" for other names.
 func BuiltIn(exchange string) string {
 	return map[string]string{
-		"amq.direct": catalog.Direct, "amq.fanout": catalog.Fanout, "amq.topic": catalog.Topic,
-		"amq.headers": catalog.Headers, "amq.match": catalog.Headers,
+		"amq.direct": spec.Direct, "amq.fanout": spec.Fanout, "amq.topic": spec.Topic,
+		"amq.headers": spec.Headers, "amq.match": spec.Headers,
 	}[exchange]
 }
 
@@ -144,7 +143,7 @@ type Holders map[string]Holder
 // Add records channels, and reserves the names of their dead-letter and alternate exchanges.
 func (h Holders) Add(channels map[string]spec.ChannelSpec) {
 	for name, c := range channels {
-		one := Holder{VHost: h[name].VHost, Exchange: c.Kind == catalog.Exchange, Live: true}
+		one := Holder{VHost: h[name].VHost, Exchange: c.Kind == spec.Exchange, Live: true}
 		if !h[name].Live {
 			one.VHost = ""
 		}

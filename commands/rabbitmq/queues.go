@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"leat/commands/internal/catalog"
 	"leat/eventstore/spec"
 )
 
@@ -107,7 +106,7 @@ func (v VHost) Translate(d Declaration) Translation {
 	kind := QueueType(d.Arguments)
 	p := v.policyOf(d.Address, kind)
 	if d.Exchange {
-		t := Translation{Kind: catalog.Exchange, Policy: p.name}
+		t := Translation{Kind: spec.Exchange, Policy: p.name}
 		to, own := d.Arguments[alternateExchangeKey].(string)
 		if !own {
 			to, _ = p.definition[alternateExchangeKey].(string)

@@ -9,8 +9,8 @@ import (
 
 // alertsOfKinds lists the alerts about streams and exchanges. Those about queues are all others.
 var alertsOfKinds = map[string][]string{
-	"stream":   {"LeatNoReaders", "LeatStreamLag", "LeatReaderLostMessages", "LeatPointStopped"},
-	"exchange": {"LeatUnroutable"},
+	Stream:   {"LeatNoReaders", "LeatStreamLag", "LeatReaderLostMessages", "LeatPointStopped"},
+	Exchange: {"LeatUnroutable"},
 }
 
 // counterparts names the alert that reports the same state in another kind of channel.
@@ -29,13 +29,13 @@ func kindRaising(alert string) string {
 			return kind
 		}
 	}
-	return "queue"
+	return Queue
 }
 
 // Warning describes settings that are valid but probably unintended, such as an expected alert that this kind of channel cannot
 // raise, or returns "".
 func (s ChannelSpec) Warning() string {
-	kind := cmp.Or(s.Kind, "queue")
+	kind := cmp.Or(s.Kind, Queue)
 	warnings := []string{s.Policy.Warning()}
 	for _, alert := range *cmp.Or(s.Policy.ExpectedAlerts, new([]string)) {
 		if raising := kindRaising(alert); raising != kind {

@@ -10,27 +10,11 @@ import (
 	"leat/commands/internal/check"
 	"leat/commands/internal/policy"
 	"leat/eventstore"
-)
-
-// Kinds and modes of channels.
-const (
-	Queue    = "queue"    // channel kind: consumers share the stored messages and settle each one
-	Stream   = "stream"   // channel kind: every consumer reads all messages in order, from its own position
-	Standard = "standard" // queue mode: messages arrive in order only if there is a single consumer
-	FIFO     = "fifo"     // queue mode: a routing key's messages are delivered in order, one delivery at a time
-	Exchange = "exchange" // channel kind: stores nothing and routes messages along its links
+	"leat/eventstore/spec"
 )
 
 // streamMode is the mode of a stream in leat.channels.
 const streamMode = "stream"
-
-// Types of exchanges. The type fixes the match type of all links of the exchange.
-const (
-	Direct  = "direct"  // exchange type whose links use MatchExact
-	Fanout  = "fanout"  // exchange type whose links use MatchAll
-	Topic   = "topic"   // exchange type whose links use MatchTopic
-	Headers = "headers" // exchange type whose links use MatchHeaders
-)
 
 // Channel is a declared channel.
 type Channel struct {
@@ -84,34 +68,34 @@ type DeclareChannel struct {
 // encode validates the declaration, and converts it to a request for the database. Whether the channel's kind allows
 // each setting is checked later, by leat_core.check_policy.
 func (c DeclareChannel) encode(f *check.Faults) changeRequest {
-	spec := c.Spec
-	spec.Kind = cmp.Or(spec.Kind, Queue)
-	if spec.Kind == Queue {
-		spec.Mode = cmp.Or(spec.Mode, Standard)
+	declared := c.Spec
+	declared.Kind = cmp.Or(declared.Kind, spec.Queue)
+	if declared.Kind == spec.Queue {
+		declared.Mode = cmp.Or(declared.Mode, spec.Standard)
 	}
-	f.Name("name", spec.Name)
-	switch spec.Kind {
-	case Queue:
-		if spec.Mode != Standard && spec.Mode != FIFO {
-			f.Invalid(-1, "mode", "must be %s or %s", Standard, FIFO)
+	f.Name("name", declared.Name)
+	switch declared.Kind {
+	case spec.Queue:
+		if declared.Mode != spec.Standard && declared.Mode != spec.FIFO {
+			f.Invalid(-1, "mode", "must be %s or %s", spec.Standard, spec.FIFO)
 		}
-	case Exchange:
-		if !slices.Contains([]string{Direct, Fanout, Topic, Headers}, spec.Type) {
-			f.Invalid(-1, "type", "must be %s, %s, %s or %s", Direct, Fanout, Topic, Headers)
+	case spec.Exchange:
+		if !slices.Contains([]string{spec.Direct, spec.Fanout, spec.Topic, spec.Headers}, declared.Type) {
+			f.Invalid(-1, "type", "must be %s, %s, %s or %s", spec.Direct, spec.Fanout, spec.Topic, spec.Headers)
 		}
-	case Stream:
+	case spec.Stream:
 	default:
-		f.Invalid(-1, "kind", "must be %s, %s or %s; %s is the mode of a queue", Queue, Stream, Exchange, FIFO)
+		f.Invalid(-1, "kind", "must be %s, %s or %s; %s is the mode of a queue", spec.Queue, spec.Stream, spec.Exchange, spec.FIFO)
 	}
-	if spec.Kind != Queue && spec.Mode != "" {
+	if declared.Kind != spec.Queue && declared.Mode != "" {
 		f.Invalid(-1, "mode", "is for queues only: an exchange has a type, and a stream neither")
 	}
-	if spec.Kind != Exchange && spec.Type != "" {
+	if declared.Kind != spec.Exchange && declared.Type != "" {
 		f.Invalid(-1, "type", "is for exchanges only: a queue has a mode")
 	}
 	return changeRequest{
-		"op": "declare_channel", "name": spec.Name, "kind": spec.Kind, "mode": cmp.Or(spec.Mode, spec.Type, streamMode),
-		"policy": encodePolicy(f, spec.Policy), "client": changeRequest{"amqp": rawJSONOrNull(spec.AMQP), "durable_stream": spec.Durable},
+		"op": "declare_channel", "name": declared.Name, "kind": declared.Kind, "mode": cmp.Or(declared.Mode, declared.Type, streamMode),
+		"policy": encodePolicy(f, declared.Policy), "client": changeRequest{"amqp": rawJSONOrNull(declared.AMQP), "durable_stream": declared.Durable},
 	}
 }
 

@@ -2,55 +2,22 @@ package catalog
 
 import (
 	"context"
-	"encoding/json"
 	"time"
 
 	"leat/commands/internal/check"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
-
-// Match types of links. An exchange's type determines the match type of its links: for example, Direct requires
-// MatchExact, and Fanout requires MatchAll. The exception is MatchUnmatched, which any exchange may use.
-const (
-	MatchAll       = "all"       // matches every message
-	MatchExact     = "exact"     // matches one routing key, byte for byte
-	MatchTopic     = "topic"     // words separated by dots: * is one word, # is any number of words
-	MatchHeaders   = "headers"   // matches header values and their types; null matches any value
-	MatchUnmatched = "unmatched" // messages that match no other link of the channel; also for exchanges of any type
-)
-
-// Modes of MatchHeaders: a message needs all headers of the match, or any header of it.
-const (
-	AllHeaders = "all"
-	AnyHeader  = "any"
-)
-
-// Match says which messages go along a link.
-type Match struct {
-	Type    string          // MatchAll, MatchExact, MatchTopic, MatchHeaders or MatchUnmatched
-	Pattern *string         // the exact routing key or topic pattern; nil for other match types
-	Headers json.RawMessage // the headers to match, as a JSON object; nil for other match types
-	Mode    string          // AllHeaders or AnyHeader; "" with other types
-}
 
 // Link sends copies of messages from one channel to another.
 type Link struct {
 	ID         eventstore.LinkID
 	Source     string
 	Target     string
-	Match      Match
+	Match      spec.Match
 	RewriteKey *string // routing key of the copies; nil: the copies keep the key of the message
 	Enabled    bool
 	DeclaredAt time.Time
-}
-
-// LinkSpec declares a link.
-type LinkSpec struct {
-	Source     string
-	Target     string
-	Match      Match   // defaults: Type is inferred from the exchange, Headers or Pattern; Mode is AllHeaders
-	RewriteKey *string // routing key of the copies; nil keeps the message's key
-	Enabled    *bool   // default true
 }
 
 // LinkPatch changes settings of a link. A nil field changes nothing.
@@ -76,14 +43,14 @@ func linkScanTargets(l *Link) []any {
 //
 // A link that leads back to its source is refused as link_cycle. One that leads from a standard queue, or from dead
 // letters, to a FIFO queue is refused as order_lost. The error names the path. Disabled links count too.
-func (d Declarations) DeclareLink(ctx context.Context, actor string, spec LinkSpec) (l Link, created bool, err error) {
-	r, err := firstResult(d.Change(ctx, actor, DeclareLink{Spec: spec}))
+func (d Declarations) DeclareLink(ctx context.Context, actor string, s spec.LinkSpec) (l Link, created bool, err error) {
+	r, err := firstResult(d.Change(ctx, actor, DeclareLink{Spec: s}))
 	return r.Link, r.Created, err
 }
 
 // DeclareLink is a Change that declares a link, like Declarations.DeclareLink.
 type DeclareLink struct {
-	Spec LinkSpec
+	Spec spec.LinkSpec
 	// If these are not 0, the names must still belong to these channels, or the error is channel_not_found.
 	SourceID, TargetID eventstore.ChannelID
 }
@@ -91,27 +58,30 @@ type DeclareLink struct {
 // encode converts the declaration to a request for the database, and checks only that the values are well-formed. The
 // remaining checks depend on the source exchange, so leat_core.change_link makes them.
 func (c DeclareLink) encode(f *check.Faults) changeRequest {
-	spec := c.Spec
-	f.Name("source", spec.Source)
-	f.Name("target", spec.Target)
-	f.Text(-1, "match.type", spec.Match.Type, check.MaxLabel)
-	f.Text(-1, "match.mode", spec.Match.Mode, check.MaxLabel)
-	if spec.Match.Pattern != nil {
-		f.Key(-1, "match.pattern", *spec.Match.Pattern)
+	s := c.Spec
+	if string(s.Match.Headers) == "null" {
+		s.Match.Headers = nil
 	}
-	if spec.RewriteKey != nil {
-		f.Key(-1, "rewriteKey", *spec.RewriteKey)
+	f.Name("source", s.Source)
+	f.Name("target", s.Target)
+	f.Text(-1, "match.type", s.Match.Type, check.MaxLabel)
+	f.Text(-1, "match.mode", s.Match.Mode, check.MaxLabel)
+	if s.Match.Pattern != nil {
+		f.Key(-1, "match.pattern", *s.Match.Pattern)
 	}
-	switch err := check.Headers(spec.Match.Headers); {
-	case len(spec.Match.Headers) > check.MaxHeaders:
+	if s.RewriteKey != nil {
+		f.Key(-1, "rewriteKey", *s.RewriteKey)
+	}
+	switch err := check.Headers(s.Match.Headers); {
+	case len(s.Match.Headers) > check.MaxHeaders:
 		f.Add(eventstore.HeadersTooLarge, -1, "match.headers", "is larger than %d bytes", check.MaxHeaders)
 	case err != nil:
 		f.Invalid(-1, "match.headers", "%v", err)
 	}
 	return changeRequest{
-		"op": "declare_link", "source": spec.Source, "target": spec.Target, "source_id": nullIfZero(c.SourceID), "target_id": nullIfZero(c.TargetID),
-		"match": nullIfZero(spec.Match.Type), "pattern": spec.Match.Pattern, "headers": rawJSONOrNull(spec.Match.Headers),
-		"header_mode": nullIfZero(spec.Match.Mode), "rewrite_key": spec.RewriteKey, "enabled": spec.Enabled,
+		"op": "declare_link", "source": s.Source, "target": s.Target, "source_id": nullIfZero(c.SourceID), "target_id": nullIfZero(c.TargetID),
+		"match": nullIfZero(s.Match.Type), "pattern": s.Match.Pattern, "headers": rawJSONOrNull(s.Match.Headers),
+		"header_mode": nullIfZero(s.Match.Mode), "rewrite_key": s.RewriteKey, "enabled": s.Enabled,
 	}
 }
 

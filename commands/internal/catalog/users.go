@@ -11,42 +11,19 @@ import (
 	"leat/commands/internal/access"
 	"leat/commands/internal/check"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
-// Roles of users.
-const (
-	RoleAdmin       = "admin"       // may do everything
-	RoleOperator    = "operator"    // may do everything but change users
-	RoleAuditor     = "auditor"     // may read everything
-	RoleApplication = "application" // may do what its permissions allow
-)
+var roles = []string{spec.RoleAdmin, spec.RoleOperator, spec.RoleAuditor, spec.RoleApplication}
 
-var roles = []string{RoleAdmin, RoleOperator, RoleAuditor, RoleApplication}
-
-// Rights of a permission.
-const (
-	RightConfigure = "configure" // declare, change and delete channels, links and their policies
-	RightPublish   = "publish"   // publish messages
-	RightConsume   = "consume"   // poll, consume, settle, subscribe and commit
-	RightRecover   = "recover"   // recover and purge dead letters, and open or close circuits
-	RightRead      = "read"      // look at messages, and at the log
-	RightCancel    = "cancel"    // cancel waiting messages, which RightRecover allows too
-)
-
-var rights = []string{RightConfigure, RightPublish, RightConsume, RightRecover, RightRead, RightCancel}
-
-// Permission gives rights on all channels whose name matches a pattern.
-type Permission struct {
-	Channels string   `json:"channels"` // name pattern of dot-separated words: * matches one word, # any number of them
-	Rights   []string `json:"rights"`
-}
+var rights = []string{spec.RightConfigure, spec.RightPublish, spec.RightConsume, spec.RightRecover, spec.RightRead, spec.RightCancel}
 
 // UserSpec describes a new user.
 type UserSpec struct {
 	Name        string
 	Role        string // default RoleApplication
 	Password    string // "": the user has none
-	Permissions []Permission
+	Permissions []spec.Permission
 	Claims      []string       // OIDC claims, such as groups=platform; a token with any of them gets this user's rights
 	Token       *access.Secret // a token to make with the user; nil: none
 }
@@ -56,20 +33,20 @@ type UserPatch struct {
 	Role        *string
 	Password    *string // "" removes the password
 	Disabled    *bool
-	Permissions *[]Permission // replaces all permissions
-	Claims      *[]string     // replaces all claims
+	Permissions *[]spec.Permission // replaces all permissions
+	Claims      *[]string          // replaces all claims
 }
 
 // CreateUser creates a user, and returns the creation time. The first user must be an administrator who can log in.
-func (d Declarations) CreateUser(ctx context.Context, actor string, spec UserSpec) (created time.Time, err error) {
+func (d Declarations) CreateUser(ctx context.Context, actor string, declared UserSpec) (created time.Time, err error) {
 	var f check.Faults
-	if len(spec.Name) > maxUserNameLength || !userNamePattern.MatchString(spec.Name) {
+	if len(declared.Name) > maxUserNameLength || !userNamePattern.MatchString(declared.Name) {
 		f.Invalid(-1, "name", userNameRule)
 	}
-	patch := UserPatch{Role: new(cmp.Or(spec.Role, RoleApplication)), Password: &spec.Password, Permissions: &spec.Permissions, Claims: &spec.Claims}
-	changes := []Change{patch.encode(&f, changeRequest{"op": "create_user", "name": spec.Name})}
-	if spec.Token != nil {
-		changes = append(changes, createToken{User: spec.Name, Secret: *spec.Token})
+	patch := UserPatch{Role: new(cmp.Or(declared.Role, spec.RoleApplication)), Password: &declared.Password, Permissions: &declared.Permissions, Claims: &declared.Claims}
+	changes := []Change{patch.encode(&f, changeRequest{"op": "create_user", "name": declared.Name})}
+	if declared.Token != nil {
+		changes = append(changes, createToken{User: declared.Name, Secret: *declared.Token})
 	}
 	r, err := firstResult(d.applyChanges(ctx, &f, actor, changes...))
 	return r.userOrTokenCreatedAt, err
@@ -106,7 +83,7 @@ func (p UserPatch) encode(f *check.Faults, r changeRequest) changeRequest {
 	}
 	if p.Permissions != nil {
 		checkPermissions(f, *p.Permissions)
-		r["permissions"] = append([]Permission{}, *p.Permissions...)
+		r["permissions"] = append([]spec.Permission{}, *p.Permissions...)
 	}
 	if p.Claims != nil {
 		checkClaims(f, *p.Claims)
@@ -127,7 +104,7 @@ func (p UserPatch) encode(f *check.Faults, r changeRequest) changeRequest {
 // maxPermissions limits the permissions per user, because every request scans them.
 const maxPermissions = 100
 
-func checkPermissions(f *check.Faults, list []Permission) {
+func checkPermissions(f *check.Faults, list []spec.Permission) {
 	if len(list) > maxPermissions {
 		f.Invalid(-1, "permissions", "may have %d items", maxPermissions)
 	}

@@ -234,7 +234,7 @@ func (c *planExecutor) applyLink(ctx context.Context, action string, change *spe
 	case spec.ActionDelete:
 		return c.DeleteLink(ctx, c.actor, c.existingLinks[name])
 	case spec.ActionCreate:
-		_, _, err := c.DeclareLink(ctx, c.actor, LinkSpec(s))
+		_, _, err := c.DeclareLink(ctx, c.actor, s)
 		return err
 	}
 	enabled := s.Enabled == nil || *s.Enabled
@@ -308,8 +308,8 @@ func (c *planExecutor) applySchedule(ctx context.Context, action string, change 
 func (c *planExecutor) applyUser(ctx context.Context, action string, change *spec.Change) error {
 	name := change.Name
 	s := c.desired.Users[name]
-	role := cmp.Or(s.Role, catalog.RoleApplication)
-	permissions := Permissions(s.Permissions)
+	role := cmp.Or(s.Role, spec.RoleApplication)
+	permissions := s.Permissions
 	claims := append([]string{}, s.Claims...)
 	switch action {
 	case spec.ActionDelete:

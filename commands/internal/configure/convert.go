@@ -30,7 +30,7 @@ func ChannelSpec(name string, s spec.ChannelSpec) (c catalog.ChannelSpec, err er
 	c.AMQP, err = json.Marshal(struct {
 		spec.AMQPSpec
 		Keyed bool `json:"keyed,omitempty"` // this headers exchange stores its bindings' routing keys (rabbitmq.Keyed)
-	}{a, a.VHost != "" && s.Type == catalog.Headers})
+	}{a, a.VHost != "" && s.Type == spec.Headers})
 	return c, err
 }
 
@@ -51,7 +51,7 @@ func checkAMQP(name string, s spec.ChannelSpec) (spec.AMQPSpec, error) {
 		return a, invalidFieldError("amqp.vhost", "must be / or a part of the channel's name up to a dot")
 	case a.Fallback != "" && !eventstore.IsName(a.Fallback):
 		return a, invalidFieldError("amqp.fallback", eventstore.NameRule)
-	case a.Fallback != "" && s.Kind == catalog.Stream:
+	case a.Fallback != "" && s.Kind == spec.Stream:
 		return a, invalidFieldError("amqp.fallback", "is for queues and exchanges only")
 	}
 	return a, nil
@@ -65,16 +65,6 @@ func ScheduleSpec(name string, s spec.ScheduleSpec) (catalog.ScheduleSpec, error
 		ContentType: contentType, Headers: nilIfJSONNull(s.Headers), Priority: s.Priority, TTL: time.Duration(s.TTL),
 		Overlap: s.Overlap, Paused: s.Paused,
 	}, err
-}
-
-// LinkSpec converts the JSON form of a link.
-func LinkSpec(s spec.LinkSpec) catalog.LinkSpec {
-	return catalog.LinkSpec{
-		Source: s.Source, Target: s.Target, RewriteKey: s.RewriteKey, Enabled: s.Enabled,
-		Match: catalog.Match{
-			Type: s.Match.Type, Pattern: s.Match.Pattern, Headers: nilIfJSONNull(s.Match.Headers), Mode: s.Match.Mode,
-		},
-	}
 }
 
 // RelaySpec converts the JSON form of a relay.
@@ -107,15 +97,6 @@ func MirrorSpec(name string, s spec.MirrorSpec) (catalog.MirrorSpec, error) {
 		return catalog.MirrorSpec{}, invalidFieldError("from", "must be earliest or latest")
 	}
 	return catalog.MirrorSpec{Name: name, Stream: s.Stream, Target: s.Target, Latest: s.From == "latest", Earliest: s.From == "earliest"}, nil
-}
-
-// Permissions converts the JSON form of permissions.
-func Permissions(list []spec.Permission) []catalog.Permission {
-	permissions := make([]catalog.Permission, len(list))
-	for i, p := range list {
-		permissions[i] = catalog.Permission(p)
-	}
-	return permissions
 }
 
 // InPolicy rewrites the policy field names in an error as JSON paths in the request body, such as policy.lease.

@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"leat/commands/internal/catalog"
 	"leat/commands/rabbitmq"
 	"leat/eventstore/spec"
 )
@@ -47,7 +46,7 @@ func Export(c spec.Catalog, access bool) spec.Configuration {
 		}
 	}
 	all.Links = slices.DeleteFunc(all.Links, func(l spec.LinkSpec) bool {
-		return l.Match.Type == catalog.MatchUnmatched && implied[l.Source] == l.Target
+		return l.Match.Type == spec.MatchUnmatched && implied[l.Source] == l.Target
 	})
 	omitted := func(channel string) bool {
 		_, exported := all.Channels[channel]
@@ -82,5 +81,5 @@ func withoutDependents(c spec.Configuration, gone func(channel string) bool) spe
 
 func hasQueue(c spec.Configuration, name string) bool {
 	s, ok := c.Channels[name]
-	return ok && cmp.Or(s.Kind, catalog.Queue) == catalog.Queue
+	return ok && cmp.Or(s.Kind, spec.Queue) == spec.Queue
 }

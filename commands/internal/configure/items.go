@@ -44,10 +44,10 @@ type currentCatalog struct{ spec.Catalog }
 // withChannelDefaults fills in the kind, the mode and the policy that a channel has by default. AMQP attributes count only
 // at creation, so they are omitted.
 func (d currentCatalog) withChannelDefaults(s spec.ChannelSpec) spec.ChannelSpec {
-	s.Kind = cmp.Or(s.Kind, catalog.Queue)
+	s.Kind = cmp.Or(s.Kind, spec.Queue)
 	s.AMQP = nil
-	if s.Kind == catalog.Queue {
-		s.Mode = cmp.Or(s.Mode, catalog.Standard)
+	if s.Kind == spec.Queue {
+		s.Mode = cmp.Or(s.Mode, spec.Standard)
 	}
 	defaults := d.Defaults[s.Kind+s.Mode]
 	defaults.Paused = nil
@@ -106,7 +106,7 @@ func (d currentCatalog) declaredItems(c spec.Configuration) map[itemKey]spec.Set
 		items[itemKey{kindSchedule, name}] = s.Settings()
 	}
 	for name, user := range c.Users {
-		user.Role = cmp.Or(user.Role, catalog.RoleApplication)
+		user.Role = cmp.Or(user.Role, spec.RoleApplication)
 		user.Permissions = slices.Clone(user.Permissions)
 		slices.SortFunc(user.Permissions, func(a, b spec.Permission) int { return cmp.Compare(a.Channels, b.Channels) })
 		user.Claims = slices.Sorted(slices.Values(user.Claims))

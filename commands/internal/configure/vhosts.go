@@ -99,10 +99,10 @@ func (g policyResolver) alternateExchangeLinks(c spec.Configuration) (links []sp
 // alternateExchangeLink returns the link that Leat makes for an existing channel, if that is an exchange with an alternate exchange.
 func (d currentCatalog) alternateExchangeLink(name string) (link spec.LinkSpec, ok bool) {
 	s := d.Channels[name]
-	if s.Kind != catalog.Exchange || s.AMQP == nil || s.AMQP.Fallback == "" {
+	if s.Kind != spec.Exchange || s.AMQP == nil || s.AMQP.Fallback == "" {
 		return link, false
 	}
-	return spec.LinkSpec{Source: name, Target: s.AMQP.Fallback, Match: spec.Match{Type: catalog.MatchUnmatched}}, true
+	return spec.LinkSpec{Source: name, Target: s.AMQP.Fallback, Match: spec.Match{Type: spec.MatchUnmatched}}, true
 }
 
 // channelWithPolicy returns a channel from the file with its RabbitMQ policy applied, which overrides the file's settings.
@@ -116,7 +116,7 @@ func (g policyResolver) channelWithPolicy(name string, s spec.ChannelSpec) spec.
 		s.AMQP = g.switchPolicies(name, live, g.currentVHosts[vhost], rabbitmq.VHost{}).AMQP
 	}
 	s = g.switchPolicies(name, s, rabbitmq.VHost{}, g.nextVHosts[vhost])
-	if cmp.Or(s.Kind, catalog.Queue) == catalog.Queue && s.Policy.DeadLetterTo == nil && g.channelNameHolders[s.AMQP.Fallback].Live {
+	if cmp.Or(s.Kind, spec.Queue) == spec.Queue && s.Policy.DeadLetterTo == nil && g.channelNameHolders[s.AMQP.Fallback].Live {
 		s.Policy.DeadLetterTo = &s.AMQP.Fallback
 	}
 	return s

@@ -9,6 +9,7 @@ import (
 
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // Channel is the channel metadata that publishes, polls and acks need. For a given ID, only Linked and the fields after
@@ -59,9 +60,9 @@ func (c *ChannelCache) FindQueue(ctx context.Context, db stmt.Querier, name stri
 	case err != nil:
 		return Channel{}, err
 	case ch.Exchange:
-		return Channel{}, eventstore.NoQueue(name, "exchange")
+		return Channel{}, eventstore.NoQueue(name, spec.Exchange)
 	case ch.Stream:
-		return Channel{}, eventstore.NoQueue(name, "stream")
+		return Channel{}, eventstore.NoQueue(name, spec.Stream)
 	}
 	return ch, nil
 }

@@ -11,11 +11,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/commands/internal/catalog"
 	"leat/commands/internal/check"
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // ConsumeRequest asks for the messages of a queue as they arrive.
@@ -152,7 +152,7 @@ func (c *Consumer) loadQueueSettings(ctx context.Context) error {
 		return core.ChannelNotFound(name)
 	case err != nil:
 		return err
-	case kind != catalog.Queue:
+	case kind != spec.Queue:
 		return eventstore.NoQueue(name, kind)
 	}
 	ch.Name = name

@@ -16,6 +16,7 @@ import (
 	"leat/commands/internal/stmt"
 	"leat/commands/internal/usage"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // DurableAppend appends to a stream, or closes it, as a client of Durable Streams does.
@@ -261,31 +262,31 @@ select exists (select from leat_core.stream_contents($1, $2, 1) m where m.payloa
 )
 
 // DeclareDurable implements commands.Broker.DeclareDurable.
-func (pub *Publisher) DeclareDurable(ctx context.Context, actor string, spec DurableSpec) (created bool, err error) {
+func (pub *Publisher) DeclareDurable(ctx context.Context, actor string, declared DurableSpec) (created bool, err error) {
 	leave, err := pub.env.Enter()
 	if err != nil {
 		return false, err
 	}
 	defer leave()
-	if n := spec.End - spec.First; n > check.MaxFork {
+	if n := declared.End - declared.First; n > check.MaxFork {
 		return false, eventstore.NewError(eventstore.BatchTooLarge, "A fork can have %d messages of its source, not %d.", check.MaxFork, n)
 	}
 	err = pgx.BeginFunc(ctx, pub.env.Pool, func(tx pgx.Tx) error {
-		if spec.Stream.Fork != nil {
+		if declared.Stream.Fork != nil {
 			if err := stmt.Run(ctx, tx, stmt.NoRow(lockErasureSQL)); err != nil {
 				return err
 			}
 		}
 		var channel catalog.Channel
 		channel, created, err = catalog.InTx(pub.catalog, tx).DeclareChannel(ctx, actor, catalog.ChannelSpec{
-			Name: spec.Name, Kind: catalog.Stream, Policy: policy.Patch{DeleteAfter: spec.DeleteAfter}, Durable: &spec.Stream,
+			Name: declared.Name, Kind: spec.Stream, Policy: policy.Patch{DeleteAfter: declared.DeleteAfter}, Durable: &declared.Stream,
 		})
 		if err != nil || !created {
 			return err
 		}
-		return pub.populateNewStream(ctx, tx, actor, channel.ID, &spec)
+		return pub.populateNewStream(ctx, tx, actor, channel.ID, &declared)
 	})
-	pub.env.Channels.Forget(spec.Name)
+	pub.env.Channels.Forget(declared.Name)
 	return created, eventstore.FromPg(err)
 }
 

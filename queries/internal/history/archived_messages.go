@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/eventstore/wire"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
@@ -25,7 +26,7 @@ func (a *Archive) FillChannelState(ctx context.Context, b *record.Creation) (who
 	if err != nil {
 		return false, err
 	}
-	b.Exchange = c.Kind == "exchange"
+	b.Exchange = c.Kind == spec.Exchange
 	b.Deleted = c.Deleted > 0
 	if b.Offset != nil {
 		first, err := a.Files.FirstOffset(c)

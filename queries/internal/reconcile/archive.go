@@ -6,6 +6,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/spec"
 	"leat/eventstore/wire"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
@@ -100,7 +101,7 @@ func (a *archivedEffectLog) channelOf(ctx context.Context, m *arrival) (*channel
 		return c, err
 	}
 	id, forgotten, err := a.CatalogID(ctx, m.channelName, m.position)
-	c := &channelIncarnation{name: m.channelName, isExchange: found.Kind == "exchange", deleted: forgotten || found.Deleted > 0 && found.Deleted <= a.cutoff}
+	c := &channelIncarnation{name: m.channelName, isExchange: found.Kind == spec.Exchange, deleted: forgotten || found.Deleted > 0 && found.Deleted <= a.cutoff}
 	if id != 0 {
 		c, err = a.live.channelOf(ctx, &arrival{channelID: id})
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/spec"
 	"leat/eventstore/wire"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
@@ -86,7 +87,7 @@ func rangeForPastFilter(a *history.Archive, f *PastFilter) (all history.Range, e
 		return all, err
 	case c.Kind == "" && !slices.Contains(names, f.Channel):
 		return all, eventstore.NewError(eventstore.ChannelNotFound, "The archive has no channel %q.", f.Channel)
-	case c.Kind != "stream" && c.Kind != "" && (f.FromOffset != nil || f.ToOffset != nil):
+	case c.Kind != spec.Stream && c.Kind != "" && (f.FromOffset != nil || f.ToOffset != nil):
 		return all, eventstore.NewError(eventstore.InvalidField, "Offsets are for streams, which %q is not.", f.Channel)
 	case history.NamesEmptyRange(f.From, f.To):
 		return history.Range{Low: f.From, High: f.To}, nil

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 
-	"leat/commands"
 	"leat/commands/rabbitmq"
+	"leat/eventstore/spec"
 )
 
 // propertiesKey identifies a binding among those with the same source and destination: the escaped routing key, a
@@ -49,7 +49,7 @@ func (c *call) selectBindings() ([]rabbitmq.Binding, error) {
 	}
 	for _, q := range d.Queues {
 		d.Bindings = append(d.Bindings, rabbitmq.Binding{
-			VHost: q.VHost, Destination: q.Name, DestinationType: commands.Queue, RoutingKey: q.Name, Arguments: map[string]json.RawMessage{},
+			VHost: q.VHost, Destination: q.Name, DestinationType: spec.Queue, RoutingKey: q.Name, Arguments: map[string]json.RawMessage{},
 		})
 	}
 	source := c.pathValue("source")
@@ -89,9 +89,9 @@ func (c *call) bind() (any, error) {
 		return nil, err
 	}
 	to := c.addressFromPath()
-	b := rabbitmq.Binding{Source: c.exchangeFromPath("source"), Destination: to.Name, DestinationType: commands.Queue, RoutingKey: r.RoutingKey, Arguments: r.Arguments}
+	b := rabbitmq.Binding{Source: c.exchangeFromPath("source"), Destination: to.Name, DestinationType: spec.Queue, RoutingKey: r.RoutingKey, Arguments: r.Arguments}
 	if to.Exchange {
-		b.DestinationType = commands.Exchange
+		b.DestinationType = spec.Exchange
 	}
 	b, err := c.topologyEditor().Bind(b)
 	if err == nil {

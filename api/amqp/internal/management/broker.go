@@ -9,8 +9,8 @@ import (
 	"strconv"
 
 	"leat/api/access"
-	"leat/commands"
 	"leat/commands/rabbitmq"
+	"leat/eventstore/spec"
 )
 
 // Connection is an open AMQP connection.
@@ -167,7 +167,7 @@ func (c *call) featureFlags() (any, error) {
 }
 
 func exchangeTypes() (types []object) {
-	for _, name := range []string{commands.Direct, commands.Fanout, commands.Headers, commands.Topic, "x-delayed-message"} {
+	for _, name := range []string{spec.Direct, spec.Fanout, spec.Headers, spec.Topic, "x-delayed-message"} {
 		types = append(types, object{"name": name, "description": name + " exchange", "enabled": true})
 	}
 	return types
@@ -184,7 +184,7 @@ func (c *call) listeners() []object {
 func (c *call) whoami() (any, error) {
 	user, _ := c.Access.User(c.identity)
 	if c.Access.Open() {
-		user.Role = commands.RoleAdmin
+		user.Role = spec.RoleAdmin
 	}
 	return object{"name": c.identity.User, "tags": userTagsOfRole(user.Role)}, nil
 }

@@ -8,7 +8,6 @@ import (
 	"maps"
 	"time"
 
-	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
 	"leat/eventstore/priority"
@@ -66,7 +65,7 @@ type queue struct {
 // of a limit.
 func deliveryLimit(ch *queries.ChannelStatus, queueType string) any {
 	switch {
-	case ch.Kind == commands.Queue && ch.MaxDeliveries > 0:
+	case ch.Kind == spec.Queue && ch.MaxDeliveries > 0:
 		return ch.MaxDeliveries - 1
 	case queueType == "quorum":
 		return "unlimited"
@@ -113,7 +112,7 @@ func (c *call) readQueues(ctx context.Context, name string) (list []queue, err e
 		}
 		_ = json.Unmarshal(ch.AMQP, &a) // ch.AMQP is empty unless an AMQP client declared the channel
 		vhost := cmp.Or(a.VHost, c.Access.Home(ch.Name))
-		if ch.Kind == commands.Exchange || !c.Access.Sees(c.identity, vhost, ch.Name) || name == "" && !c.matchesVHost(vhost) {
+		if ch.Kind == spec.Exchange || !c.Access.Sees(c.identity, vhost, ch.Name) || name == "" && !c.matchesVHost(vhost) {
 			continue
 		}
 		s := spec.ChannelSpec{Kind: ch.Kind, AMQP: &a.AMQPSpec}

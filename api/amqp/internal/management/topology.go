@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 
-	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore/spec"
 )
@@ -32,8 +31,8 @@ func (c *call) visibleDefinitions(export bool) (d rabbitmq.Definitions, err erro
 			continue
 		}
 		vhosts[vhost] = true
-		seen[name] = rabbitmq.AddressOf(vhost, name, s.Kind == commands.Exchange)
-		if r := rabbitmq.ResourceOf(vhost, name, s); s.Kind != commands.Exchange {
+		seen[name] = rabbitmq.AddressOf(vhost, name, s.Kind == spec.Exchange)
+		if r := rabbitmq.ResourceOf(vhost, name, s); s.Kind != spec.Exchange {
 			d.Queues = append(d.Queues, r)
 		} else if rabbitmq.BuiltIn(r.Name) == "" {
 			d.Exchanges = append(d.Exchanges, r)
@@ -80,9 +79,9 @@ func addVHost(d *rabbitmq.Definitions, vhost string, s spec.VHostSpec) {
 
 func userTagsOfRole(role string) []string {
 	switch role {
-	case commands.RoleAdmin:
+	case spec.RoleAdmin:
 		return []string{"administrator"}
-	case commands.RoleOperator, commands.RoleAuditor:
+	case spec.RoleOperator, spec.RoleAuditor:
 		return []string{"monitoring"}
 	}
 	return []string{}
@@ -100,7 +99,7 @@ func allExchanges(d rabbitmq.Definitions) []rabbitmq.Resource {
 	for _, v := range d.VHosts {
 		for _, name := range []string{"", "amq.direct", "amq.fanout", "amq.headers", "amq.match", "amq.topic"} {
 			d.Exchanges = append(d.Exchanges, rabbitmq.Resource{
-				Name: name, VHost: v.Name, Type: cmp.Or(rabbitmq.BuiltIn(name), commands.Direct), Durable: new(true), Arguments: json.RawMessage("{}"),
+				Name: name, VHost: v.Name, Type: cmp.Or(rabbitmq.BuiltIn(name), spec.Direct), Durable: new(true), Arguments: json.RawMessage("{}"),
 			})
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 func (c *call) users() (any, error) {
@@ -42,9 +43,9 @@ func (c *call) putUser() (any, error) {
 		return nil, invalidRequestError("A user needs tags, which may be empty.")
 	}
 	ctx := c.r.Context()
-	role := commands.RoleApplication
+	role := spec.RoleApplication
 	if slices.Contains(strings.FieldsFunc(fmt.Sprint(r.Tags), func(r rune) bool { return strings.ContainsRune("[], ", r) }), "administrator") {
-		role = commands.RoleAdmin
+		role = spec.RoleAdmin
 	}
 	defer c.refreshAccess()
 	user, err := c.Queries.User(ctx, c.nameInPath)
@@ -56,7 +57,7 @@ func (c *call) putUser() (any, error) {
 		return nil, err
 	}
 	var patch commands.UserPatch
-	if (role == commands.RoleAdmin) != (user.Role == commands.RoleAdmin) {
+	if (role == spec.RoleAdmin) != (user.Role == spec.RoleAdmin) {
 		patch.Role = &role
 	}
 	if user.Password+r.Password != "" && !commands.CheckPassword(user.Password, r.Password) { // keep an unchanged password's hash: a new one would close the user's connections

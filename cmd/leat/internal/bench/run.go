@@ -15,8 +15,8 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // IdleTimeout is the time without a message after which the other messages count as lost.
@@ -84,9 +84,9 @@ func NewRun(config Config, broker *client.Client) *Run {
 // Measure declares a channel, puts the load on it, and deletes the channel in any case. An
 // interruption only ends the measurement.
 func (l *Run) Measure(ctx context.Context) (err error) {
-	kind := commands.Queue
+	kind := spec.Queue
 	if l.Subcommand == Stream {
-		kind = commands.Stream
+		kind = spec.Stream
 	}
 	// Delete the channel even if its declaration failed: it may exist if only the response was lost.
 	defer func() {

@@ -18,6 +18,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/eventstore/spec"
 	"leat/eventstore/supervise"
 )
 
@@ -131,7 +132,7 @@ func consume(c *call, f consumeFlags) error {
 	e := &consumer{call: c, consumeFlags: f, stop: enough}
 	f.OnConsuming = func(frame api.ConsumingFrame) {
 		n.reportConnected("at " + c.args[0])
-		e.fifo.Store(frame.Mode == "fifo")
+		e.fifo.Store(frame.Mode == spec.FIFO)
 	}
 	handle := e.print
 	switch {

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"leat/api"
+	"leat/eventstore/spec"
 )
 
 // fetchChannelForHint fetches the channel in the first argument, to explain why a command did nothing. Output for programs needs no
@@ -90,7 +91,7 @@ func (c *call) noteUnroutable(n int) {
 	if n == 0 {
 		return
 	}
-	if channel, _ := c.fetchChannelForHint(); channel.Kind == "exchange" {
+	if channel, _ := c.fetchChannelForHint(); channel.Kind == spec.Exchange {
 		which := "the message, so no queue or stream has it"
 		if n > 1 {
 			which = fmt.Sprintf("%d messages, so no queue or stream has them", n)

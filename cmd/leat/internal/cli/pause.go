@@ -6,6 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
+	"leat/eventstore/spec"
 )
 
 func pauseCommand(c *cli) *cobra.Command {
@@ -47,9 +48,9 @@ func (c *call) setPauseReason(reason string) error {
 		return err
 	}
 	switch before, _ := c.fetchChannelForHint(); {
-	case reason == "" && before.Kind == "queue" && pauseReason(before) == "":
+	case reason == "" && before.Kind == spec.Queue && pauseReason(before) == "":
 		c.printNote("%s was not paused", before.Name)
-	case reason != "" && before.Kind == "queue" && pauseReason(before) != "":
+	case reason != "" && before.Kind == spec.Queue && pauseReason(before) != "":
 		c.printNote("%s was paused already (%s)", before.Name, terminalSafe(pauseReason(before)))
 	}
 	channel, err := c.broker.AlterChannel(c.ctx(), c.args[0], api.ChannelPatch{Policy: api.PolicyPatch{Paused: &reason}})

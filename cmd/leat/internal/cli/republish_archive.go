@@ -14,6 +14,7 @@ import (
 	"leat/api/client"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/spec"
 	"leat/eventstore/supervise"
 	"leat/eventstore/wire"
 	"leat/queries"
@@ -223,9 +224,9 @@ func (r *archivedRepublish) add(m *queries.PastMessage) error {
 		}
 	}
 	message := api.Message{RoutingKey: m.RoutingKey, PayloadBase64: m.Payload, ContentType: m.ContentType, Headers: m.Headers}
-	if r.target.Kind != "stream" && r.target.Mode != "fifo" { // streams and FIFO queues reject priorities
+	if r.target.Kind != spec.Stream && r.target.Mode != spec.FIFO { // streams and FIFO queues reject priorities
 		message.Priority = m.Priority
-		if r.target.Kind == "queue" && r.target.Policy != nil { // a queue caps a copy's priority, but refuses a publish above 9 and its maximum
+		if r.target.Kind == spec.Queue && r.target.Policy != nil { // a queue caps a copy's priority, but refuses a publish above 9 and its maximum
 			message.Priority = min(m.Priority, max(r.target.Policy.MaxPriority, 9))
 		}
 	}
@@ -273,7 +274,7 @@ func (r *archivedRepublish) flush() (err error) {
 	}
 	for i, m := range response.Messages {
 		copies := int64(len(m.RoutedTo))
-		if r.target.Kind != "exchange" || r.request.DryRun {
+		if r.target.Kind != spec.Exchange || r.request.DryRun {
 			copies++
 		}
 		if copies == 0 {

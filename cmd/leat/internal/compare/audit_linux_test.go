@@ -12,8 +12,8 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/cmd/leat/internal/bench"
-	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 const (
@@ -34,7 +34,7 @@ func (a *arena) startAudited(program string, orders int) *contestant {
 	b, ctx, on := a.b, a.b.Context(), a.startLeat(program)
 	_, err := on.http.DeclareChannel(ctx, "orders", api.ChannelSpec{})
 	require.NoError(b, err)
-	_, err = on.http.DeclareChannel(ctx, "steps", api.ChannelSpec{Kind: commands.Stream})
+	_, err = on.http.DeclareChannel(ctx, "steps", api.ChannelSpec{Kind: spec.Stream})
 	require.NoError(b, err)
 	var end eventstore.Position
 	publish := func(channel string, messages ...api.Message) eventstore.MessageID {

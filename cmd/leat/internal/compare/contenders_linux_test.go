@@ -15,7 +15,6 @@ import (
 
 	"leat/api"
 	"leat/cmd/leat/internal/bench"
-	"leat/commands"
 	"leat/eventstore/spec"
 	"leat/eventstore/supervise"
 )
@@ -78,13 +77,13 @@ func (a *arena) overHTTP(l *bench.Run, on *contestant, way, workload string) (re
 	l.Broker, l.PayloadOnly = on.http, way == "bare"
 	channel := api.ChannelSpec{}
 	if l.Subcommand == bench.Stream {
-		channel.Kind = commands.Stream
+		channel.Kind = spec.Stream
 	}
 	if eventSourced(workload) {
-		channel.Kind, channel.Policy.Versioned = commands.Stream, new(true)
+		channel.Kind, channel.Policy.Versioned = spec.Stream, new(true)
 	}
 	if strings.HasSuffix(way, "fifo") {
-		channel.Mode = commands.FIFO
+		channel.Mode = spec.FIFO
 	}
 	all := strings.HasPrefix(way, "all-")
 	if all {
@@ -94,13 +93,13 @@ func (a *arena) overHTTP(l *bench.Run, on *contestant, way, workload string) (re
 	require.NoError(a.b, err)
 	if all {
 		l.Channel += "-topic"
-		_, err = l.Broker.DeclareChannel(ctx, l.Channel, api.ChannelSpec{Kind: commands.Exchange, Type: commands.Topic})
+		_, err = l.Broker.DeclareChannel(ctx, l.Channel, api.ChannelSpec{Kind: spec.Exchange, Type: spec.Topic})
 		require.NoError(a.b, err)
-		_, err = l.Broker.DeclareLink(ctx, api.LinkSpec{Source: l.Channel, Target: queue, Match: spec.Match{Type: commands.Topic, Pattern: new(everydayPattern)}})
+		_, err = l.Broker.DeclareLink(ctx, api.LinkSpec{Source: l.Channel, Target: queue, Match: spec.Match{Type: spec.Topic, Pattern: new(everydayPattern)}})
 		require.NoError(a.b, err)
 		l.Send = func(ctx context.Context, messages []api.Message) error {
 			for i := range messages {
-				if messages[i].TTL = api.Duration(2 * time.Hour); channel.Mode != commands.FIFO {
+				if messages[i].TTL = api.Duration(2 * time.Hour); channel.Mode != spec.FIFO {
 					messages[i].Priority, messages[i].Delay = rand.IntN(10), api.Duration(time.Hour)
 				}
 			}
@@ -119,7 +118,7 @@ func (a *arena) overHTTP(l *bench.Run, on *contestant, way, workload string) (re
 func (a *arena) overHeadersExchange(l *bench.Run, on *contestant) (remove func()) {
 	ctx, channels := a.b.Context(), []string{l.Channel}
 	l.Broker = on.http
-	_, err := l.Broker.DeclareChannel(ctx, l.Channel, api.ChannelSpec{Kind: commands.Exchange, Type: commands.Headers})
+	_, err := l.Broker.DeclareChannel(ctx, l.Channel, api.ChannelSpec{Kind: spec.Exchange, Type: spec.Headers})
 	require.NoError(a.b, err)
 	for _, event := range []string{"Placed", "Paid", "Shipped", "Cancelled", "Returned"} {
 		queue, match := l.Channel+"-"+event, spec.Match{Headers: fmt.Appendf(nil, `{"type":"Order%s"}`, event)}

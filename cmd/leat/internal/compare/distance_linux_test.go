@@ -17,7 +17,7 @@ import (
 	"leat/api/client"
 	"leat/api/client/inbox"
 	"leat/cmd/leat/internal/bench"
-	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // scenario is a workload that brings its own set-up and rows.
@@ -213,7 +213,7 @@ func (a *arena) spreadOverStreams(l *bench.Run, on *contestant, _ string) (remov
 	require.NoError(a.b, err)
 	if !slices.ContainsFunc(channels, func(c api.Channel) bool { return strings.HasPrefix(c.Name, "active-") }) {
 		for range activeStreams {
-			_, err := on.http.DeclareChannel(a.b.Context(), next(&declared), api.ChannelSpec{Kind: commands.Stream})
+			_, err := on.http.DeclareChannel(a.b.Context(), next(&declared), api.ChannelSpec{Kind: spec.Stream})
 			require.NoError(a.b, err)
 		}
 	}

@@ -17,7 +17,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/cmd/leat/internal/bench"
-	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 // The contenders that read the log.
@@ -80,7 +80,7 @@ func (a *arena) fillForReading(on *contestant) {
 		return
 	}
 	b, ctx := a.b, a.b.Context()
-	_, err := on.http.DeclareChannel(ctx, "sales", api.ChannelSpec{Kind: commands.Stream})
+	_, err := on.http.DeclareChannel(ctx, "sales", api.ChannelSpec{Kind: spec.Stream})
 	require.NoError(b, err)
 	_, err = on.http.DeclareChannel(ctx, "orders", api.ChannelSpec{})
 	require.NoError(b, err)

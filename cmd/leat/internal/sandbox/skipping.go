@@ -11,6 +11,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore/domain"
+	"leat/eventstore/spec"
 	"leat/eventstore/supervise"
 )
 
@@ -172,7 +173,7 @@ func (b broker) unfinishedAndHeld(ctx context.Context) (all, open map[domain.Mes
 			for n := range messages {
 				all[messages[n].MessageID] = &messages[n]
 			}
-			for _, m := range unfinishedMessages(messages, c.Mode == "fifo") {
+			for _, m := range unfinishedMessages(messages, c.Mode == spec.FIFO) {
 				open[m.MessageID] = &m
 			}
 		}

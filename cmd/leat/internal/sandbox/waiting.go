@@ -12,6 +12,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore/domain"
+	"leat/eventstore/spec"
 	"leat/eventstore/supervise"
 )
 
@@ -34,7 +35,7 @@ func (b broker) awaitQueueDrained(ctx context.Context, queue string, timeout tim
 		if err != nil {
 			return err
 		}
-		open := unfinishedMessages(messages, channel.Mode == "fifo")
+		open := unfinishedMessages(messages, channel.Mode == spec.FIFO)
 		if len(open) == 0 {
 			open = slices.DeleteFunc(messages, func(m api.StoredMessage) bool { return !held[m.MessageID] })
 		}

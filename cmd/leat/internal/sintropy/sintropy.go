@@ -56,7 +56,7 @@ func Convert(data []byte) (c spec.Configuration, notes []string, err error) {
 			return c, nil, fmt.Errorf("read the init file: channel %q is listed twice", ch.Name)
 		}
 		s := spec.ChannelSpec{Kind: strings.ToLower(ch.ChannelType)}
-		if s.Kind != "stream" {
+		if s.Kind != spec.Stream {
 			s.Mode = strings.ToLower(ch.ConsumptionType)
 		}
 		c.Channels[ch.Name] = s

@@ -12,6 +12,7 @@ import (
 	"leat/eventstore/archive/internal/eventdata"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/spec"
 	"leat/eventstore/wire"
 )
 
@@ -372,7 +373,7 @@ func (s *Snapshot) fillFromCatalogSnapshot(c *Channel, at eventstore.Position) e
 // older messages, which retention had kept when the archive was begun.
 func (s *Snapshot) Begin(c *Channel) (eventstore.Position, error) {
 	begin := s.First
-	if c.Kind != "stream" || c.namedSince >= begin {
+	if c.Kind != spec.Stream || c.namedSince >= begin {
 		return begin, nil
 	}
 	err := s.Arrivals([]string{c.name}, c.namedSince, s.First-1, func(e *wire.Event) (bool, error) {
