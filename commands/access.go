@@ -6,10 +6,6 @@ import (
 	"leat/commands/internal/access"
 )
 
-// Secret is a random credential: an API token or a session cookie. Reveal returns its value; printing it shows only its
-// ID.
-type Secret = access.Secret
-
 // NewSecret makes a secret with 32 random bytes.
 func NewSecret() Secret { return access.NewSecret() }
 

@@ -10,9 +10,6 @@ import (
 	"leat/eventstore/spec"
 )
 
-// ConfigureRequest says what to do with a configuration.
-type ConfigureRequest = configure.Request
-
 // Configure plans a configuration, or applies it atomically. With req.Once, a file that a later one has superseded is
 // skipped. The second result is then the catalog with that later configuration.
 func (b Broker) Configure(ctx context.Context, req ConfigureRequest) (plan spec.Plan, instead *spec.Catalog, err error) {

@@ -15,9 +15,6 @@ import (
 	"leat/eventstore"
 )
 
-// MaxMessageIDs is how many ids a recovery, purge or erasure may have.
-const MaxMessageIDs = check.MaxMessageIDs
-
 // DeadLetters selects dead letters of a queue. Exactly one of IDs, Filter and All is set.
 type DeadLetters struct {
 	Queue  string

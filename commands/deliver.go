@@ -1,16 +1,6 @@
 package commands
 
-import (
-	"context"
-
-	"leat/commands/internal/deliver"
-)
-
-// PollRequest asks for messages of a Queue.
-type PollRequest = deliver.PollRequest
-
-// Delivery is a message under a lease, with the Receipt that settles it.
-type Delivery = deliver.Delivery
+import "context"
 
 // Poll leases up to req.Max messages, in the order of the queue, and returns as soon as there is one. Settle each of
 // them with [Broker.Ack], [Broker.Nack] or [Broker.Release] before its lease ends.
@@ -26,9 +16,6 @@ func (b Broker) Poll(ctx context.Context, req PollRequest) ([]Delivery, error) {
 	return b.deliverer.Poll(ctx, req)
 }
 
-// PollResult has the Deliveries of [Broker.AckAndPoll], and in Acked the result of its acks.
-type PollResult = deliver.PollResult
-
 // AckAndPoll is [Broker.Ack] followed by [Broker.Poll], usually in one transaction. In a FIFO queue, the poll can get the
 // next messages of the keys that the acks free. The log names req.Consumer for both. Without receipts, it only polls.
 //
@@ -40,12 +27,6 @@ type PollResult = deliver.PollResult
 func (b Broker) AckAndPoll(ctx context.Context, receipts []string, req PollRequest) (PollResult, error) {
 	return b.deliverer.AckAndPoll(ctx, receipts, req)
 }
-
-// ConsumeRequest asks for the messages of a Queue as they arrive.
-type ConsumeRequest = deliver.ConsumeRequest
-
-// Consumer gets messages from its method Next, and settles them.
-type Consumer = deliver.Consumer
 
 // Consume starts a consumer that has at most req.Prefetch outstanding deliveries: from 1 to 65,535, without a default.
 // Close it, because [Broker.Run] waits for it. Closing releases its deliveries without counting an attempt.
@@ -61,16 +42,6 @@ func (b Broker) Consume(ctx context.Context, req ConsumeRequest) (*Consumer, err
 func (b Broker) Consumers(ctx context.Context, queue string) (int, error) {
 	return b.deliverer.Consumers(ctx, queue)
 }
-
-// Revocation lists Receipts that a [Consumer] has lost without settling them. TimedOut says that they have reached the
-// queue's processing timeout.
-type Revocation = deliver.Revocation
-
-// RelieveRequest names a Consumer of a Queue.
-type RelieveRequest = deliver.RelieveRequest
-
-// RelieveResult counts the Connections of the consumer, and the messages that were Released.
-type RelieveResult = deliver.RelieveResult
 
 // Relieve releases all messages of a consumer, at whichever brokers it is connected, without counting an attempt. The
 // consumer then gets no messages for 10 seconds, unless it acks one, so that the others get them. With req.Disconnect, its

@@ -4,34 +4,7 @@ import (
 	"context"
 
 	"github.com/jackc/pgx/v5"
-
-	"leat/commands/internal/publish"
 )
-
-// JSON is the default content type.
-const JSON = publish.JSON
-
-// PublishRequest has the Messages for one Channel.
-type PublishRequest = publish.PublishRequest
-
-// Message is a Payload with its RoutingKey, Headers and options. These rules apply to its causes (CausedBy):
-//
-//   - Leat sorts the IDs of causes and removes repeats. Copies, redrives, republished messages and corrections carry the causes of the
-//     original.
-//   - An ID that the log has not reached yet is refused, so a cause is always older than its effect. Leat does not look up
-//     the others, because retention may have dropped the message. An ID without a message appears in no flow.
-//   - A user with limited permissions needs the right read or consume on the channel of each cause. Leat does look those up,
-//     and refuses the whole request if a cause is foreign or no longer in the log. Over AMQP, it stores the message without
-//     those causes instead.
-//   - Causes do not count in deduplication. A duplicate may name others, and those of the first message stay.
-type Message = publish.Message
-
-// PublishResult has Messages, a [Published] for each message of the request, and the Position of the log at or
-// below which their events are.
-type PublishResult = publish.PublishResult
-
-// Published is the outcome of one message, such as its MessageID.
-type Published = publish.Published
 
 // Publish stores messages in a channel, copies them along its links, and returns after the commit. Concurrent
 // publishes share transactions.
@@ -63,15 +36,6 @@ func (b Broker) Publish(ctx context.Context, req PublishRequest) (PublishResult,
 func (b Broker) PublishTx(ctx context.Context, tx pgx.Tx, req PublishRequest) (PublishResult, error) {
 	return b.publisher.PublishTx(ctx, tx, req)
 }
-
-// DurableSpec describes a stream of the Durable Streams protocol.
-type DurableSpec = publish.DurableSpec
-
-// DurableAppend appends to a Durable Stream, or closes it.
-type DurableAppend = publish.DurableAppend
-
-// DurableState is the state of a stream after a DurableAppend.
-type DurableState = publish.DurableState
 
 // DeclareDurable makes a stream with its first messages, or finds a channel of this name. It does not compare the
 // settings of a stream that it finds. A fork of more than 100,000 messages fails with batch_too_large, and one of

@@ -3,20 +3,7 @@ package commands
 import (
 	"context"
 	"time"
-
-	"leat/commands/internal/deliver"
 )
-
-// SettleRequest names deliveries of one Queue by their Receipts, which are the texts of Delivery.Receipt. Its Actor
-// names the consumer in the log, and may be empty.
-type SettleRequest = deliver.SettleRequest
-
-// SettleResult counts each receipt as Settled or AlreadySettled, or lists it in Failed. The events of the request are
-// at or below its Position.
-type SettleResult = deliver.SettleResult
-
-// FailedReceipt is a Receipt that changed nothing, with an error's Code and Message.
-type FailedReceipt = deliver.FailedReceipt
 
 // Ack settles messages as done, and returns after the commit. It is idempotent. Concurrent acks share transactions.
 //
@@ -26,16 +13,6 @@ type FailedReceipt = deliver.FailedReceipt
 func (b Broker) Ack(ctx context.Context, req SettleRequest) (SettleResult, error) {
 	return b.deliverer.Ack(ctx, req)
 }
-
-// NackRequest is a SettleRequest with an Action and a Reason.
-type NackRequest = deliver.NackRequest
-
-// Actions of a nack.
-const (
-	RetryAction      = deliver.RetryAction      // deliver the message again, as the queue's policy says
-	DeadLetterAction = deliver.DeadLetterAction // move the message to the dead letters, with the reason
-	DiscardAction    = deliver.DiscardAction    // drop the message
-)
 
 // Nack settles messages as failed, and returns after the commit. It is idempotent.
 //
@@ -58,10 +35,6 @@ func (b Broker) Release(ctx context.Context, req SettleRequest) (SettleResult, e
 func (b Broker) Snooze(ctx context.Context, req SettleRequest, delay time.Duration) (SettleResult, error) {
 	return b.deliverer.Release(ctx, req, delay)
 }
-
-// ExtendRequest asks to extend the leases of delivered messages. It has the fields of a SettleRequest, plus the new
-// Lease duration.
-type ExtendRequest = deliver.ExtendRequest
 
 // Extend makes leases end req.Lease from now, and returns that time, which may be earlier than the old end. Lease is
 // from 100 ms to 24 h, and defaults to the queue's. No lease lasts beyond the queue's processing timeout; if that

@@ -26,9 +26,6 @@ func (q *Queries) ErrorQueues(ctx context.Context, queues []string) (names []str
 	return names, stmt.Wrap(err, "find the error queues")
 }
 
-// ErrorQueue is a queue in which messages wait that have failed in other queues, and that those have not kept.
-type ErrorQueue = forwarding.ErrorQueue
-
 const errorQueueSizesSQL = `-- queries.errorQueueSizes
 select (
     select coalesce(sum(cardinality(r.ids)), 0)

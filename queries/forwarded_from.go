@@ -13,9 +13,6 @@ import (
 	"leat/queries/internal/stmt"
 )
 
-// Forwarding describes the dead letter of which a message is the forwarded copy.
-type Forwarding = record.Forwarding
-
 const forwardingsSQL = `-- queries.forwardings
 select f.id,
        q.id,

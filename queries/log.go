@@ -7,8 +7,6 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/spec"
-	"leat/queries/internal/history"
-	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
 
@@ -89,19 +87,3 @@ func (q *Queries) PlanErasure(ctx context.Context, selection archive.Selection) 
 	}
 	return q.log.PlanErasure(ctx, selection, state.Location, state.To)
 }
-
-// Event is an event of the log with the name of its channel.
-type Event = record.Event
-
-// ChannelName is the name of a channel, which may be deleted.
-type ChannelName = history.ChannelName
-
-// Moment is a position in the log, with its time. A query as of a moment returns what the same query would have
-// returned then. Messages that were due count as ready. A lease that had expired, but was not yet swept, still exists.
-type Moment = history.Moment
-
-// EventsFilter selects events of the log. Events must match all fields that are set.
-type EventsFilter = history.EventsFilter
-
-// LogReader reads the log in order, or in reverse order, piece by piece.
-type LogReader = history.LogReader

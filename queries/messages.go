@@ -15,36 +15,6 @@ import (
 	"leat/queries/internal/stmt"
 )
 
-// State says where a message is.
-type State = record.State
-
-// States of a message: four for messages in a queue, then those of messages that have left
-// it.
-const (
-	Ready    = record.Ready    // "ready"
-	Delayed  = record.Delayed  // "delayed"
-	InFlight = record.InFlight // "in_flight"
-	Dead     = record.Dead     // "dead"
-
-	Acked     = record.Acked     // "acked"
-	Discarded = record.Discarded // "discarded"
-	Purged    = record.Purged    // "purged"
-	Expired   = record.Expired   // "expired"
-	Deleted   = record.Deleted   // "deleted": deleted with its channel
-)
-
-// States of messages that are not in a queue. The states that result from settling a message are declared elsewhere.
-const (
-	Redriven   = record.Redriven   // "redriven": recovered to another channel, as a copy
-	Routed     = record.Routed     // "routed": published to an exchange, which has only sent copies
-	Unroutable = record.Unroutable // "unroutable": published to an exchange without a link for the message
-	Streamed   = record.Streamed   // "streamed": in a stream
-	Trimmed    = record.Trimmed    // "trimmed": removed by the retention of its stream
-)
-
-// Message is a message as its queue, or the log, has it.
-type Message = record.Message
-
 // WholePayload reads payloads of any size.
 const WholePayload = math.MaxInt32
 

@@ -12,14 +12,7 @@ import (
 	"leat/eventstore/archive"
 	"leat/queries/internal/history"
 	"leat/queries/internal/reconcile"
-	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
-)
-
-// Limits of pages.
-const (
-	DefaultLimit = request.DefaultLimit // 100
-	MaxLimit     = request.MaxLimit     // 1000
 )
 
 // rebuildingRetryAfter is when to ask again while the views are rebuilt.

@@ -17,22 +17,3 @@ func (q *Queries) Reconcile(ctx context.Context, f ReconcileFilter) (page Reconc
 func (q *Queries) CountEffects() *EffectCounts {
 	return reconcile.CountEffects(q.db, q.reconcileBounds)
 }
-
-// ReconcileFilter selects the messages to check, and says what is expected of them.
-type ReconcileFilter = reconcile.Filter
-
-// Reconciliation is one page of results from checking that each message in a source channel caused one in a target
-// channel. Every checked message is counted in Matched, listed in Missing, Repeated or Late, or counted as exempt in
-// Apart.
-type Reconciliation = reconcile.Reconciliation
-
-// ReconciledMessage is a source message that did not cause exactly one message in the target channel in time.
-type ReconciledMessage = reconcile.ReconciledMessage
-
-// ReconciledApart counts the messages that are exempt from the check, grouped by the reason and by the channel where
-// they or their descendants stopped.
-type ReconciledApart = reconcile.ReconciledApart
-
-// EffectCounts counts the messages that name given messages as their cause. It leaves out corrections, which repeat the
-// causes of the dead letters that they replace.
-type EffectCounts = reconcile.EffectCounts

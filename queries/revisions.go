@@ -15,9 +15,6 @@ import (
 	"leat/queries/internal/stmt"
 )
 
-// RevisionsFilter selects changes of the catalog. A zero field does not restrict the selection.
-type RevisionsFilter = revisions.Filter
-
 // Revisions returns who changed what in the catalog, newest first.
 func (q *Queries) Revisions(ctx context.Context, f RevisionsFilter) (spec.RevisionPage, error) {
 	events, page, err := revisions.Read(ctx, q.log, f)

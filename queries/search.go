@@ -21,19 +21,3 @@ func (q *Queries) Find(ctx context.Context, f FindFilter, progress func(Found)) 
 func (q *Queries) PastMessages(ctx context.Context, f PastFilter, visit func(*PastMessage) error) (from, to eventstore.Position, err error) {
 	return search.PastMessages(ctx, q.log, f, visit)
 }
-
-// FindFilter selects messages by their content. Messages must match all fields that are set.
-type FindFilter = search.FindFilter
-
-// Content lists values that a message's headers and payload must have. Values are compared as text, so the number 1
-// equals the string "1".
-type Content = search.Content
-
-// Found is the result of Find so far, or a step of it.
-type Found = search.Found
-
-// PastFilter selects a channel's past messages, as a republish does. Unset fields match everything.
-type PastFilter = search.PastFilter
-
-// PastMessage is a message as it came into its channel. It has no payload if it is gone.
-type PastMessage = search.PastMessage

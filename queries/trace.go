@@ -5,7 +5,6 @@ import (
 
 	"leat/eventstore"
 	"leat/queries/internal/history"
-	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 	"leat/queries/internal/trace"
 )
@@ -79,75 +78,5 @@ func (q *Queries) Effects(ctx context.Context, causes []eventstore.MessageID, li
 	return trace.ReadEffects(ctx, q.log, causes, limit)
 }
 
-// Reasons why a message was derived from its parent, besides "link" and "redrive". CauseDeadLetter: the parent was
-// dead-lettered. CauseRepublish: the parent was published again. CauseCorrection: the message is not a copy, but a
-// corrected replacement for a dead-lettered parent.
-const (
-	CauseDeadLetter = record.CauseDeadLetter // "dead_letter"
-	CauseRepublish  = record.CauseRepublish  // "republish"
-	CauseCorrection = record.CauseCorrection // "correction"
-)
-
-// History is a page of the events of a message.
-type History = trace.History
-
-// HistoryFilter selects a page of a history.
-type HistoryFilter = trace.HistoryFilter
-
-// Lineage is a family of messages: a published message, its copies and corrections, and theirs.
-type Lineage = trace.Lineage
-
-// Member is one message in a lineage: the original, a copy or a correction.
-type Member = trace.Member
-
-// LineageFilter selects a part of a family.
-type LineageFilter = trace.LineageFilter
-
-// Scopes of a flow. Each includes the message itself.
-const (
-	FlowAll         = trace.FlowAll         // "all": the ancestors, and everything that descends from them
-	FlowDirect      = trace.FlowDirect      // "direct": the ancestors and the descendants, without other relatives
-	FlowAncestors   = trace.FlowAncestors   // "ancestors"
-	FlowDescendants = trace.FlowDescendants // "descendants"
-)
-
 // FlowScopes lists the scopes.
 func FlowScopes() []string { return trace.FlowScopes() }
-
-// FlowFilter selects a page of a flow.
-type FlowFilter = trace.FlowFilter
-
-// Flow is a page of the messages that are connected to a message by causes and copies. Pages go outward: first the message, then
-// its ancestors, its descendants, and the other descendants of its ancestors, each from near to far.
-type Flow = trace.Flow
-
-// FlowMessage is one message in a Flow, the graph of causes and copies. The embedded Member's Depth, NextCopies and
-// SideCopy are not set.
-type FlowMessage = trace.FlowMessage
-
-// Statuses of a FlowStep.
-const (
-	StepFailed  = trace.StepFailed  // "failed"
-	StepPending = trace.StepPending // "pending"
-	StepDelayed = trace.StepDelayed // "delayed": delayed on purpose, so waiting for the flow ignores it
-)
-
-// FlowProgress says what is left of the work that a message has set off.
-type FlowProgress = trace.FlowProgress
-
-// FlowStep is a message that its queue, or a replication point of its stream, has not finished.
-type FlowStep = trace.FlowStep
-
-// What it means that a queue has moved a dead letter to its dead-letter target.
-const (
-	ForwardFailed   = trace.ForwardFailed
-	ForwardReturned = trace.ForwardReturned
-	ForwardRetrying = trace.ForwardRetrying
-	ForwardDelayed  = trace.ForwardDelayed
-)
-
-// Forwarded describes a dead letter that its queue has moved to its dead-letter target, instead of keeping it.
-type Forwarded = trace.Forwarded
-
-// Returned describes an operator's return of a message from an error queue, to the queue in which it had failed or to a named one.
-type Returned = trace.Returned

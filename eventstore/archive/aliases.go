@@ -13,39 +13,27 @@ import (
 	"leat/eventstore/archive/internal/writer"
 )
 
-// The types of the internal packages that callers name are described beside their code.
-
+// The types of internal packages that callers name. Their comments are at their definitions.
+//
+//nolint:revive // documented at their definitions
 type (
-	// Format is the format of a file.
 	Format = codec.Format
-	// Source is a broker with the log to archive.
 	Source = writer.Source
 
-	// Snapshot is a consistent view of an archive, for one query.
 	Snapshot = lookup.Snapshot
-	// Channel is a channel as far as the archive knows it.
-	Channel = lookup.Channel
+	Channel  = lookup.Channel
 
-	// ErasingSource is the access to the log that a Follower needs.
 	ErasingSource = erase.ErasingSource
-	// ErasingLog is the access to the log that an Eraser needs.
-	ErasingLog = erase.ErasingLog
-	// Selection selects the messages to erase.
-	Selection = erase.Selection
-	// ErasurePlan lists the messages that an erasure removes.
-	ErasurePlan = erase.ErasurePlan
-	// Leftovers is what remains after an erasure.
-	Leftovers = erase.Leftovers
+	ErasingLog    = erase.ErasingLog
+	Selection     = erase.Selection
+	ErasurePlan   = erase.ErasurePlan
+	Leftovers     = erase.Leftovers
 
-	// VerifyConfig says what to verify an archive against.
 	VerifyConfig = verify.Config
-	// Verified describes an archive that has passed its verification.
-	Verified = verify.Verified
+	Verified     = verify.Verified
 
-	// RestoreConfig says what to restore.
 	RestoreConfig = restore.Config
-	// Restored describes a finished restore.
-	Restored = restore.Restored
+	Restored      = restore.Restored
 )
 
 // The formats of a file.

@@ -9,6 +9,7 @@ import (
 )
 
 // Secret is a random credential: an API token or a session cookie. The database stores only its digest.
+// Reveal returns its value; printing it shows only its ID.
 type Secret struct {
 	ID   string
 	text string

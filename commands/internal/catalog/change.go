@@ -38,7 +38,8 @@ type Host struct {
 	CheckMessage func(ctx context.Context, db stmt.Querier, f *check.Faults, spec ScheduleSpec) (time.Time, error)
 }
 
-// Declarations changes the catalog. Each call is a transaction of its own, except within Together.
+// Declarations changes the catalog: channels, links, schedules, relays, mirrors and users. commands.Broker embeds it.
+// Each call is one durable transaction, except within Together. Change makes several changes with preconditions.
 type Declarations struct {
 	host *Host
 	db   stmt.Querier

@@ -16,6 +16,17 @@ const JSON = "application/json"
 
 // Message is a message to publish. Delay and DeliverAt exclude each other, and so do TTL
 // and ExpiresAt.
+//
+// These rules apply to its causes (CausedBy):
+//
+//   - Leat sorts the IDs of causes and removes repeats. Copies, redrives, republished messages and corrections carry the causes of the
+//     original.
+//   - An ID that the log has not reached yet is refused, so a cause is always older than its effect. Leat does not look up
+//     the others, because retention may have dropped the message. An ID without a message appears in no flow.
+//   - A user with limited permissions needs the right read or consume on the channel of each cause. Leat does look those up,
+//     and refuses the whole request if a cause is foreign or no longer in the log. Over AMQP, it stores the message without
+//     those causes instead.
+//   - Causes do not count in deduplication. A duplicate may name others, and those of the first message stay.
 type Message struct {
 	RoutingKey  string          // 0 to 255 bytes: the key of FIFO order, links and filters
 	Payload     []byte          // any bytes; delivered as they were published
