@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -134,11 +134,11 @@ func TestEveryCodeHasAStatus(t *testing.T) {
 		require.NotEmpty(t, s.Title, code)
 		require.Equal(t, s.Status, api.NewProblem(code, "detail").Status)
 	}
-	require.Equal(t, 500, api.StatusOf(eventstore.Code("never heard of")).Status)
-	for _, code := range eventstore.Codes() {
+	require.Equal(t, 500, api.StatusOf(domain.Code("never heard of")).Status)
+	for _, code := range domain.Codes() {
 		require.Contains(t, api.Codes(), code)
 	}
-	require.Len(t, api.Codes(), len(eventstore.Codes())+10, "and what only HTTP needs")
+	require.Len(t, api.Codes(), len(domain.Codes())+10, "and what only HTTP needs")
 }
 
 func TestDuration(t *testing.T) {

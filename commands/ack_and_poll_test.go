@@ -11,12 +11,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
 // transactions counts the transactions that have appended the acks and deliveries after a position.
-func (b broker) transactions(after eventstore.Position) int {
+func (b broker) transactions(after domain.Position) int {
 	b.t.Helper()
 	return len(texts(b.t, b.pool, `select distinct xmin::text from leat.events
 		where position > $1 and kind in ('message.acked', 'message.delivered')`, after))
@@ -46,7 +46,7 @@ func TestG4AckAndPollInOneTransaction(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []string{map[string]string{spec.Standard: "b1", spec.FIFO: "a2"}[mode]}, payloads(result.Deliveries))
 		require.Equal(t, []int{1, 1, 1}, []int{result.Acked.Settled, result.Acked.AlreadySettled, len(result.Acked.Failed)})
-		require.Equal(t, eventstore.ReceiptUnknown, result.Acked.Failed[0].Code)
+		require.Equal(t, domain.ReceiptUnknown, result.Acked.Failed[0].Code)
 		require.Equal(t, 1, b.transactions(second[0].Receipt.Delivery))
 		require.Equal(t, []string{"billing"}, texts(t, b.pool, `select distinct actor from leat.events where kind = 'message.acked' and channel_id = $1`, queue.ID))
 
@@ -89,7 +89,7 @@ func TestG4AckAndPollInLargeBatches(t *testing.T) {
 	}
 	var (
 		mu      sync.Mutex
-		ids     = map[string][]eventstore.MessageID{}
+		ids     = map[string][]domain.MessageID{}
 		settled int
 	)
 	each(3, 3, func(int) {
@@ -147,7 +147,7 @@ func TestAcksDoNotWaitWithTheirPoll(t *testing.T) {
 	polled := wait(commands.PolicyPatch{}, commands.PollRequest{Queue: "stopped"})
 	b.stop()
 	result, err := polled()
-	require.Equal(t, eventstore.ShuttingDown, refusal(t, err).Code)
+	require.Equal(t, domain.ShuttingDown, refusal(t, err).Code)
 	require.Equal(t, 1, result.Acked.Settled)
 }
 
@@ -263,7 +263,7 @@ func TestQueuesShareClaims(t *testing.T) {
 	for queue, poll := range b.pollTogether([]string{"a", "b", "c"}, commands.PolicyPatch{KeyConcurrency: new(1)}, func() {}) {
 		requireOwnMessage(t, queue, poll)
 	}
-	assert.Equal(t, 3, b.transactions(eventstore.Position(last)), "each of these claims may take 1,024 locks")
+	assert.Equal(t, 3, b.transactions(domain.Position(last)), "each of these claims may take 1,024 locks")
 	b.verify()
 }
 

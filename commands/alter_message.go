@@ -11,6 +11,7 @@ import (
 	"leat/commands/internal/publish"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // MessagePatch changes a waiting message. A nil field keeps the value. Delay and DeliverAt exclude each other.
@@ -30,14 +31,14 @@ type WaitingMessage struct {
 // place, and the rest of its key waits behind it. If the message is not ready or delayed, the error is
 // message_not_waiting.
 func (b Broker) AlterMessage(
-	ctx context.Context, actor, queue string, id eventstore.MessageID, patch MessagePatch,
+	ctx context.Context, actor, queue string, id domain.MessageID, patch MessagePatch,
 ) (WaitingMessage, error) {
 	return b.alterWaitingMessage(ctx, actor, queue, id, eventstore.MessageAltered, patch)
 }
 
 // CancelMessage removes a waiting message from its queue. If the message is not ready or delayed, the error is
 // message_not_waiting.
-func (b Broker) CancelMessage(ctx context.Context, actor, queue string, id eventstore.MessageID) error {
+func (b Broker) CancelMessage(ctx context.Context, actor, queue string, id domain.MessageID) error {
 	_, err := b.alterWaitingMessage(ctx, actor, queue, id, eventstore.MessagePurged, MessagePatch{})
 	return err
 }
@@ -45,7 +46,7 @@ func (b Broker) CancelMessage(ctx context.Context, actor, queue string, id event
 // CancelInFlight is CancelMessage, but also removes a message that is in flight, and revokes its lease. No retry or dead
 // letter follows, and no circuit counts it. A consumer on another broker is told within about a second. If the message is a
 // dead letter or has left the queue, the error is message_not_waiting.
-func (b Broker) CancelInFlight(ctx context.Context, actor, queue string, id eventstore.MessageID) error {
+func (b Broker) CancelInFlight(ctx context.Context, actor, queue string, id domain.MessageID) error {
 	return b.deliverer.CancelInFlight(ctx, actor, queue, id)
 }
 
@@ -54,7 +55,7 @@ select c.due, c.priority
 from leat_core.change_waiting($1, $2, $3::text::leat.event_kind, nullif($4, ''), coalesce($5, clock_timestamp() + $6), $7) c`
 
 func (b Broker) alterWaitingMessage(
-	ctx context.Context, actor, queue string, id eventstore.MessageID, kind eventstore.Kind, patch MessagePatch,
+	ctx context.Context, actor, queue string, id domain.MessageID, kind domain.Kind, patch MessagePatch,
 ) (m WaitingMessage, err error) {
 	leave, err := b.env.Enter()
 	if err != nil {
@@ -84,7 +85,7 @@ func (b Broker) alterWaitingMessage(
 	case err != nil:
 		return m, err
 	case due == nil:
-		return m, eventstore.NewError(eventstore.MessageNotWaiting, "Message %d does not wait in queue %s.", id, queue)
+		return m, domain.NewError(domain.MessageNotWaiting, "Message %d does not wait in queue %s.", id, queue)
 	}
 	b.env.Notifier.Committed(ch.ID)
 	return WaitingMessage{DueAt: *due, Priority: *priority}, nil

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -20,19 +20,19 @@ import (
 func TestAlterMessage(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	alter := func(queue string, id eventstore.MessageID, patch commands.MessagePatch) commands.WaitingMessage {
+	alter := func(queue string, id domain.MessageID, patch commands.MessagePatch) commands.WaitingMessage {
 		m, err := b.AlterMessage(ctx, "ann", queue, id, patch)
 		require.NoError(t, err)
 		return m
 	}
-	batch := func(queue string) []eventstore.MessageID {
+	batch := func(queue string) []domain.MessageID {
 		messages := make([]commands.Message, 100)
 		for i := range messages {
 			messages[i] = commands.Message{Payload: []byte{byte(i)}}
 		}
 		return b.publish(queue, messages...)
 	}
-	first := func(queue string) eventstore.MessageID { return b.receive(queue, 1)[0].MessageID }
+	first := func(queue string) domain.MessageID { return b.receive(queue, 1)[0].MessageID }
 
 	b.declare("s", spec.Standard, commands.PolicyPatch{})
 	ids := batch("s")
@@ -66,8 +66,8 @@ func TestAlterMessage(t *testing.T) {
 	}
 	_, err := b.AlterMessage(ctx, "", "f", ids[2], commands.MessagePatch{Priority: new(1)})
 	require.Equal(t, "priority", refusal(t, err).Field)
-	for _, id := range []eventstore.MessageID{ids[0], ids[1], 1 << 40} { // cancelled, in flight, unknown
-		require.Equal(t, eventstore.MessageNotWaiting, refusal(t, b.CancelMessage(ctx, "", "f", id)).Code)
+	for _, id := range []domain.MessageID{ids[0], ids[1], 1 << 40} { // cancelled, in flight, unknown
+		require.Equal(t, domain.MessageNotWaiting, refusal(t, b.CancelMessage(ctx, "", "f", id)).Code)
 	}
 	b.verify()
 }
@@ -89,10 +89,10 @@ func TestCancelWhileConsumed_Long(t *testing.T) {
 		var (
 			parts     sync.WaitGroup
 			mu        sync.Mutex
-			gone      = map[eventstore.MessageID]int{}
+			gone      = map[domain.MessageID]int{}
 			over, end = context.WithCancel(ctx)
 		)
-		leaves := func(id eventstore.MessageID) {
+		leaves := func(id domain.MessageID) {
 			mu.Lock()
 			defer mu.Unlock()
 			if gone[id]++; len(gone) == len(ids) {
@@ -116,7 +116,7 @@ func TestCancelWhileConsumed_Long(t *testing.T) {
 			switch err := b.CancelMessage(ctx, "", mode, id); {
 			case err == nil:
 				leaves(id)
-			case !errors.Is(err, &eventstore.Error{Code: eventstore.MessageNotWaiting}):
+			case !errors.Is(err, &domain.Error{Code: domain.MessageNotWaiting}):
 				require.NoError(t, err)
 			}
 		}

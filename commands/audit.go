@@ -13,6 +13,7 @@ import (
 
 	"leat/commands/internal/check"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // auditedChannelsSQL hides its parameters from the planner in subqueries. Otherwise a plan for the given names would look cheaper
@@ -55,10 +56,10 @@ const (
 // Read describes a read that does not consume messages.
 type Read struct {
 	Actor    string
-	Request  string               // the operation ID in the OpenAPI document
-	Channels []string             // "" means all channels
-	Message  eventstore.MessageID // the requested message, or 0
-	Filter   map[string]string    // what the event says about the selection; no erasure removes it
+	Request  string            // the operation ID in the OpenAPI document
+	Channels []string          // "" means all channels
+	Message  domain.MessageID  // the requested message, or 0
+	Filter   map[string]string // what the event says about the selection; no erasure removes it
 	// Selection tells this read from others of the same request. It is not stored, so it may contain personal data.
 	Selection string
 	From      int64 // where the read begins; one that begins no earlier than a recorded one only continues that
@@ -71,9 +72,9 @@ type auditedReads struct {
 }
 
 type auditedReadKey struct {
-	channel        eventstore.ChannelID
+	channel        domain.ChannelID
 	actor, request string
-	message        eventstore.MessageID
+	message        domain.MessageID
 	selection      [sha256.Size]byte
 }
 
@@ -84,7 +85,7 @@ type auditedRead struct {
 }
 
 // keys returns the key of this read, and the key of all similar ones, whose filters differ only in their values.
-func (r *Read) keys(channel eventstore.ChannelID) (same, similar auditedReadKey) {
+func (r *Read) keys(channel domain.ChannelID) (same, similar auditedReadKey) {
 	key := func(selection string) auditedReadKey {
 		return auditedReadKey{channel, r.Actor, r.Request, r.Message, sha256.Sum256([]byte(selection))}
 	}
@@ -96,7 +97,7 @@ func (a auditedRead) recent() bool { return time.Since(a.at) < readAuditInterval
 func (a auditedRead) covers(read *Read) bool { return a.recent() && read.From >= a.from }
 
 // needsEvent reports whether a read needs an event, and whether that will also stand for further similar reads.
-func (r *auditedReads) needsEvent(read *Read, channel eventstore.ChannelID) (needed, more bool) {
+func (r *auditedReads) needsEvent(read *Read, channel domain.ChannelID) (needed, more bool) {
 	same, similar := read.keys(channel)
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -107,7 +108,7 @@ func (r *auditedReads) needsEvent(read *Read, channel eventstore.ChannelID) (nee
 	return true, series.recent() && series.events+1 >= maxSimilarReads
 }
 
-func (r *auditedReads) markAudited(read *Read, channel eventstore.ChannelID, more bool) {
+func (r *auditedReads) markAudited(read *Read, channel domain.ChannelID, more bool) {
 	same, similar := read.keys(channel)
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -127,7 +128,7 @@ func (r *auditedReads) markAudited(read *Read, channel eventstore.ChannelID, mor
 }
 
 // NoteRead is AuditRead for a read without a filter.
-func (b Broker) NoteRead(ctx context.Context, actor, request string, message eventstore.MessageID, channels ...string) error {
+func (b Broker) NoteRead(ctx context.Context, actor, request string, message domain.MessageID, channels ...string) error {
 	return b.AuditRead(ctx, Read{Actor: actor, Request: request, Message: message, Channels: channels})
 }
 
@@ -138,8 +139,8 @@ func (b Broker) AuditRead(ctx context.Context, r Read) error {
 		return nil // the name is invalid, so no channel has it
 	}
 	var (
-		id   eventstore.ChannelID
-		ids  []eventstore.ChannelID
+		id   domain.ChannelID
+		ids  []domain.ChannelID
 		via  string
 		vias []string
 		more []bool

@@ -12,6 +12,7 @@ import (
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -65,7 +66,7 @@ func (b Broker) deleteIfIdle(ctx context.Context, name string) error {
 	if err == nil {
 		_, err = b.Change(ctx, "leat", DeleteChannel{Name: name, Force: true, If: idle})
 	}
-	if core.IsGone(err) || errors.Is(err, pgx.ErrNoRows) || errors.Is(err, &eventstore.Error{Code: eventstore.ChannelInUse}) {
+	if core.IsGone(err) || errors.Is(err, pgx.ErrNoRows) || errors.Is(err, &domain.Error{Code: domain.ChannelInUse}) {
 		return nil
 	}
 	return err

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -132,7 +132,7 @@ func TestLostSessionIsUncertain(t *testing.T) {
 		"delete":  func() error { return b.DeleteChannel(ctx, "", "q", true) },
 	} {
 		e := refusal(t, command())
-		require.Equal(t, eventstore.DatabaseUnavailable, e.Code, name)
+		require.Equal(t, domain.DatabaseUnavailable, e.Code, name)
 		require.True(t, e.Uncertain, name)
 	}
 }

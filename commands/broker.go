@@ -18,6 +18,7 @@ import (
 	"leat/commands/internal/telemetry"
 	"leat/commands/internal/usage"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Config configures a Broker. Only Pool is required.
@@ -25,7 +26,7 @@ type Config struct {
 	// Pool reaches a migrated database, directly or through a transaction pooler.
 	Pool *pgxpool.Pool
 	// LogID is the result of leat.log_id(). Default: unknown, so all causes count as local.
-	LogID eventstore.LogID
+	LogID domain.LogID
 	// Logger gets messages about background work. Default: slog.Default().
 	Logger *slog.Logger
 	// PublishWait is how long a publish retries while another transaction has locked its routing key. Default: 30 s.

@@ -10,7 +10,7 @@ import (
 	"leat/commands/internal/check"
 	"leat/commands/internal/publish"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // CancelRequest names the waiting messages of a routing key.
@@ -41,7 +41,7 @@ func (b Broker) CancelWithWarning(ctx context.Context, req CancelRequest) (cance
 }
 
 // checkCancel validates a request, and returns its queue.
-func (b Broker) checkCancel(ctx context.Context, req CancelRequest) (eventstore.ChannelID, error) {
+func (b Broker) checkCancel(ctx context.Context, req CancelRequest) (domain.ChannelID, error) {
 	var f check.Faults
 	f.Label("actor", req.Actor)
 	f.Key(-1, "routingKey", req.RoutingKey)
@@ -59,7 +59,7 @@ func (b Broker) checkCancel(ctx context.Context, req CancelRequest) (eventstore.
 // cancellation would remove the message that the first attempt stored, and deduplication would drop its replacement. In
 // that case, it rolls back and runs again without that cancellation.
 func cancelAndPublish(
-	ctx context.Context, tx pgx.Tx, t Transaction, staged []*publish.Staged, cause eventstore.MessageID,
+	ctx context.Context, tx pgx.Tx, t Transaction, staged []*publish.Staged, cause domain.MessageID,
 ) (result TransactionResult, err error) {
 	skip := make([]bool, len(t.Cancel))
 	for {
@@ -93,7 +93,7 @@ func cancelAndPublish(
 
 // hasDuplicateWithKey reports whether a message with a key is the duplicate of one that an earlier transaction has stored.
 func hasDuplicateWithKey(requests []PublishRequest, results []PublishResult, key string) bool {
-	stored := map[eventstore.MessageID]bool{}
+	stored := map[domain.MessageID]bool{}
 	for i, result := range results {
 		for n, m := range result.Messages {
 			if requests[i].Messages[n].RoutingKey != key {

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -20,12 +20,12 @@ func TestCancelInFlightIsNoFailure(t *testing.T) {
 		held := b.receive(mode, 2)
 		require.NoError(t, b.CancelInFlight(t.Context(), "ann", mode, held[0].MessageID))
 		require.NoError(t, b.CancelInFlight(t.Context(), "ann", mode, waiting))
-		require.Equal(t, eventstore.MessageNotWaiting, refusal(t, b.CancelInFlight(t.Context(), "ann", mode, waiting)).Code)
+		require.Equal(t, domain.MessageNotWaiting, refusal(t, b.CancelInFlight(t.Context(), "ann", mode, waiting)).Code)
 
 		result, err := b.Ack(t.Context(), settle(mode, held...))
 		require.NoError(t, err)
 		require.Equal(t, 1, result.Settled)
-		require.Equal(t, eventstore.LeaseLost, result.Failed[0].Code)
+		require.Equal(t, domain.LeaseLost, result.Failed[0].Code)
 		require.Equal(t, []string{"3"}, payloads(b.poll(commands.PollRequest{Queue: mode, Max: 10})))
 	}
 	b.verify()

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -75,7 +75,7 @@ func TestCancelByKey(t *testing.T) {
 		require.ErrorContains(t, err, "LE003")
 	}
 	_, err := b.Transact(ctx, replacement("typo", commands.Message{RoutingKey: key}))
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 	require.Contains(t, refusal(t, err).Field, "cancel[0]")
 }
 

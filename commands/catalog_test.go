@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -27,8 +27,8 @@ func TestChangeIsAllOrNothing(t *testing.T) {
 	b.poll(commands.PollRequest{Queue: "q", Lease: time.Hour})
 
 	stale := commands.Precondition{ID: old.ID}
-	for code, changes := range map[eventstore.Code][]commands.Change{
-		eventstore.ChannelNotFound: {
+	for code, changes := range map[domain.Code][]commands.Change{
+		domain.ChannelNotFound: {
 			commands.DeleteChannel{Name: "q", Force: true, If: stale},
 			commands.AlterChannel{Name: "q", If: stale},
 			commands.RequireChannel{Name: "q", If: stale},
@@ -36,8 +36,8 @@ func TestChangeIsAllOrNothing(t *testing.T) {
 			commands.DeclareLink{Spec: spec.LinkSpec{Source: "q", Target: "r"}, SourceID: old.ID},
 			commands.DeclareLink{Spec: spec.LinkSpec{Source: "new", Target: "q"}, TargetID: old.ID},
 		},
-		eventstore.ChannelNotEmpty: {commands.DeleteChannel{Name: "q", Force: true, If: commands.Precondition{Empty: true}}},
-		eventstore.ChannelInUse: {
+		domain.ChannelNotEmpty: {commands.DeleteChannel{Name: "q", Force: true, If: commands.Precondition{Empty: true}}},
+		domain.ChannelInUse: {
 			commands.RequireChannel{Name: "q", If: commands.Precondition{Unused: true}},
 			commands.RequireChannel{Name: "r", If: commands.Precondition{Idle: true}},
 			commands.RequireChannel{Name: "q", If: commands.Precondition{Unlinked: true}},

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -25,7 +25,7 @@ func BenchmarkCauses(b *testing.B) {
 			x.declare("q", spec.Standard, commands.PolicyPatch{})
 			plain, caused := benchMessages(batch, 1), benchMessages(batch, 1)
 			for i, id := range x.broker.publish("in", plain...) {
-				caused[i].CausedBy = []eventstore.MessageID{id}
+				caused[i].CausedBy = []domain.MessageID{id}
 			}
 			requests := []commands.PublishRequest{
 				{Channel: "q", Messages: plain},

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -37,7 +37,7 @@ func TestDeclareAgain(t *testing.T) {
 
 	hour := time.Hour
 	_, err = again(commands.ChannelSpec{Policy: commands.PolicyPatch{Lease: &hour}})
-	require.Equal(t, eventstore.ChannelConflict, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelConflict, refusal(t, err).Code)
 	require.Equal(t, "lease", refusal(t, err).Field)
 	_, err = again(commands.ChannelSpec{Mode: spec.FIFO})
 	require.Equal(t, "mode", refusal(t, err).Field)
@@ -62,7 +62,7 @@ func TestExchanges(t *testing.T) {
 	} {
 		spec.Name = "x"
 		_, _, err := b.DeclareChannel(ctx, "", spec)
-		require.Equal(t, eventstore.InvalidField, refusal(t, err).Code)
+		require.Equal(t, domain.InvalidField, refusal(t, err).Code)
 		require.Equal(t, field, refusal(t, err).Field)
 	}
 	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "x", Type: spec.Topic})
@@ -73,14 +73,14 @@ func TestExchanges(t *testing.T) {
 	} {
 		spec.Name = "e"
 		_, _, err := b.DeclareChannel(ctx, "", spec)
-		require.Equal(t, eventstore.ChannelConflict, refusal(t, err).Code)
+		require.Equal(t, domain.ChannelConflict, refusal(t, err).Code)
 		require.Equal(t, field, refusal(t, err).Field)
 	}
 	_, err = b.AlterChannel(ctx, "", "e", commands.PolicyPatch{Lease: &minute})
 	require.Equal(t, "lease", refusal(t, err).Field)
 
 	_, err = b.Poll(ctx, commands.PollRequest{Queue: "e", Max: 1})
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 	require.Contains(t, refusal(t, err).Message, "exchange")
 	_, err = b.Purge(ctx, "", "e")
 	require.Contains(t, refusal(t, err).Message, "exchange")
@@ -111,7 +111,7 @@ func TestFailurePolicy(t *testing.T) {
 		"circuit.coolDown":    {Circuit: commands.CircuitPatch{CoolDown: new(time.Minute)}},
 	} {
 		_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "q", Mode: spec.FIFO, Policy: patch})
-		require.Equal(t, eventstore.ChannelConflict, refusal(t, err).Code, field)
+		require.Equal(t, domain.ChannelConflict, refusal(t, err).Code, field)
 		require.Equal(t, field, refusal(t, err).Field)
 	}
 	q, err = b.AlterChannel(ctx, "", "q", commands.PolicyPatch{DeadLetterTo: &none, Circuit: commands.CircuitPatch{Enabled: new(true)}})
@@ -121,10 +121,10 @@ func TestFailurePolicy(t *testing.T) {
 
 	missing := commands.PolicyPatch{DeadLetterTo: new("nope")}
 	_, err = b.AlterChannel(ctx, "", "q", missing)
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 	require.Equal(t, "deadLetterTo", refusal(t, err).Field)
 	_, _, err = b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "s", Policy: missing})
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 	require.Equal(t, "deadLetterTo", refusal(t, err).Field)
 
 	// A standard queue has no circuits.
@@ -132,10 +132,10 @@ func TestFailurePolicy(t *testing.T) {
 	require.Zero(t, s.Policy.Circuit)
 	require.Equal(t, commands.PolicyPatch{}.Circuit, s.Policy.Patch().Circuit)
 	_, _, err = b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "t", Policy: commands.PolicyPatch{Circuit: circuit}})
-	require.Equal(t, eventstore.InvalidField, refusal(t, err).Code)
+	require.Equal(t, domain.InvalidField, refusal(t, err).Code)
 	require.Equal(t, "circuit.enabled", refusal(t, err).Field)
 	_, err = b.AlterChannel(ctx, "", "s", commands.PolicyPatch{Circuit: commands.CircuitPatch{Threshold: new(2)}})
-	require.Equal(t, eventstore.InvalidField, refusal(t, err).Code)
+	require.Equal(t, domain.InvalidField, refusal(t, err).Code)
 	require.Equal(t, "circuit.threshold", refusal(t, err).Field)
 	for field, patch := range map[string]commands.PolicyPatch{
 		"circuit.threshold":   {Circuit: commands.CircuitPatch{Threshold: new(0)}},
@@ -249,7 +249,7 @@ func TestDeleteChannel(t *testing.T) {
 	_, err := b.pool.Exec(ctx, `insert into leat.circuits (channel_id, routing_key, state, changed_at) values ($1, 'k', 'open', now())`, first.ID)
 	require.NoError(t, err)
 	err = b.DeleteChannel(ctx, "", "e", false)
-	require.Equal(t, eventstore.ChannelInUse, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelInUse, refusal(t, err).Code)
 	require.Contains(t, refusal(t, err).Message, "q, r")
 	require.NoError(t, b.DeleteChannel(ctx, "me", "e", true))
 	require.Equal(t, []string{
@@ -284,7 +284,7 @@ func TestDeleteTargetWhilePublishing(t *testing.T) {
 	_, err = b.PublishTx(ctx, tx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{{Payload: []byte("1")}}})
 	require.NoError(t, err)
 	err = b.DeleteChannel(ctx, "", "t", true)
-	require.Equal(t, eventstore.Busy, refusal(t, err).Code)
+	require.Equal(t, domain.Busy, refusal(t, err).Code)
 	require.NoError(t, tx.Commit(ctx))
 	require.NoError(t, b.DeleteChannel(ctx, "", "t", true))
 }

@@ -11,7 +11,7 @@ import (
 	"leat/commands/internal/check"
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // CircuitRequest names the circuit of a routing key in a FIFO queue.
@@ -83,7 +83,7 @@ const setCircuitSQL = `-- commands.setCircuit
 select c.changed, c.messages, c.remaining, c.expired, c.skipped, c.warning
 from leat_core.set_circuit($1, $2, $3, $4, nullif($5, ''), $6, $7) c`
 
-func (b Broker) changeCircuit(ctx context.Context, queue eventstore.ChannelID, req CircuitRequest, state string, recoverDead bool) (result CircuitResult, err error) {
+func (b Broker) changeCircuit(ctx context.Context, queue domain.ChannelID, req CircuitRequest, state string, recoverDead bool) (result CircuitResult, err error) {
 	err = stmt.QueryRow(ctx, b.env.Pool, setCircuitSQL, []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor, req.ExceptSkipped, req.RenewTTL},
 		&result.Changed, &result.Messages, &result.Remaining, &result.Expired, &result.Skipped, &result.Warning)
 	if core.IsGone(err) {
@@ -108,8 +108,8 @@ func (r CircuitRequest) check(recoverDead bool) error {
 	return f.Err()
 }
 
-func notFIFOError(queue string) *eventstore.Error {
-	e := eventstore.NewError(eventstore.InvalidField, "Queue %.300q is not FIFO, so it has no circuits.", queue)
+func notFIFOError(queue string) *domain.Error {
+	e := domain.NewError(domain.InvalidField, "Queue %.300q is not FIFO, so it has no circuits.", queue)
 	e.Field = "name"
 	return e
 }
@@ -177,7 +177,7 @@ func (b Broker) CloseCircuits(ctx context.Context, req CloseCircuitsRequest) (re
 		circuit.RoutingKey = key
 		closed, err := b.changeCircuit(ctx, ch.ID, circuit, "closed", req.Recover)
 		switch {
-		case errors.Is(err, &eventstore.Error{Code: eventstore.Busy}):
+		case errors.Is(err, &domain.Error{Code: domain.Busy}):
 			result.Busy++
 		case err != nil:
 			return result, err

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -109,7 +109,7 @@ func TestCloseCircuitsInPages(t *testing.T) {
 		{Queue: "f", Cursor: "a"}, {Queue: "f", Cursor: "key.AA"}, {Queue: "f", Limit: 1001}, {Queue: "f", ExceptSkipped: true}, {Queue: "f", RenewTTL: true}, {Queue: "failed"},
 	} {
 		_, err := b.CloseCircuits(ctx, bad)
-		require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.InvalidField}, bad)
+		require.ErrorIs(t, err, &domain.Error{Code: domain.InvalidField}, bad)
 	}
 }
 

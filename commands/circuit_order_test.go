@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -59,7 +59,7 @@ func (b broker) failNext(payload, class string) {
 	require.NoError(b.t, err)
 }
 
-func (b broker) correctTo(id eventstore.MessageID, payload string) eventstore.MessageID {
+func (b broker) correctTo(id domain.MessageID, payload string) domain.MessageID {
 	b.t.Helper()
 	result, err := b.Correct(ctx, commands.CorrectRequest{Queue: "f", ID: id, Payload: []byte(payload)})
 	require.NoError(b.t, err)
@@ -80,42 +80,42 @@ func (b broker) restoreViews() {
 // G4, G5: a correction has the place of its dead letter, whatever happens before it is processed.
 func TestG4G5CorrectionKeepsItsPlace(t *testing.T) {
 	t.Parallel()
-	for name, meanwhile := range map[string]func(b broker, correction, pay eventstore.MessageID){
-		"the cool-down ends": func(b broker, _, _ eventstore.MessageID) { b.coolDown() },
-		"it fails and is corrected": func(b broker, correction, _ eventstore.MessageID) {
+	for name, meanwhile := range map[string]func(b broker, correction, pay domain.MessageID){
+		"the cool-down ends": func(b broker, _, _ domain.MessageID) { b.coolDown() },
+		"it fails and is corrected": func(b broker, correction, _ domain.MessageID) {
 			b.failNext("create", "invalid")
 			require.Empty(b.t, b.work())
 			b.correctTo(correction, "create")
 		},
-		"it fails and is probed": func(b broker, _, _ eventstore.MessageID) { b.reject(b.take("f", "k")) },
-		"it retries through the cool-down": func(b broker, _, _ eventstore.MessageID) {
+		"it fails and is probed": func(b broker, _, _ domain.MessageID) { b.reject(b.take("f", "k")) },
+		"it retries through the cool-down": func(b broker, _, _ domain.MessageID) {
 			b.failNext("create", "")
 			b.coolDown()
 			b.failNext("create", "")
 		},
-		"it fails before another correction": func(b broker, _, pay eventstore.MessageID) {
+		"it fails before another correction": func(b broker, _, pay domain.MessageID) {
 			b.correctTo(pay, "pay")
 			b.reject(b.take("f", "k"))
 		},
-		"the next message is recovered": func(b broker, _, pay eventstore.MessageID) {
+		"the next message is recovered": func(b broker, _, pay domain.MessageID) {
 			exec(b.t.(*testing.T), b.pool, `select leat.recover('f', array[$1::bigint])`, pay)
 		},
-		"the circuit is closed, and the views are rebuilt": func(b broker, _, _ eventstore.MessageID) {
+		"the circuit is closed, and the views are rebuilt": func(b broker, _, _ domain.MessageID) {
 			require.EqualValues(b.t, 2, b.shut("k", true).Messages)
 			b.rebuildViews()
 		},
-		"the circuit is closed while it is delayed": func(b broker, correction, _ eventstore.MessageID) {
+		"the circuit is closed while it is delayed": func(b broker, correction, _ domain.MessageID) {
 			const delaySQL = `select leat_core.change_waiting((leat_core.live_channel('f')).id, $1, 'message.altered', 'test', now() + $2)`
 			exec(b.t.(*testing.T), b.pool, delaySQL, correction, time.Hour)
 			b.shut("k", true)
 			require.Empty(b.t, b.work())
 			exec(b.t.(*testing.T), b.pool, delaySQL, correction, time.Duration(0))
 		},
-		"it fails, and the circuit is recreated from the log": func(b broker, _, _ eventstore.MessageID) {
+		"it fails, and the circuit is recreated from the log": func(b broker, _, _ domain.MessageID) {
 			b.reject(b.take("f", "k"))
 			b.restoreViews()
 		},
-		"the circuit is closed, and the database is restored": func(b broker, _, _ eventstore.MessageID) {
+		"the circuit is closed, and the database is restored": func(b broker, _, _ domain.MessageID) {
 			b.shut("k", true)
 			b.restoreViews()
 		},
@@ -245,7 +245,7 @@ func TestG5OneFailureOneForward(t *testing.T) {
 			b.failNext(fmt.Sprint(n), "")
 		}
 		require.Equal(t, fmt.Sprint("ready:", n+1), b.states("failed"))
-		_, err := b.PurgeDeadLetters(ctx, commands.DeadLetters{Queue: "f", IDs: []eventstore.MessageID{id}})
+		_, err := b.PurgeDeadLetters(ctx, commands.DeadLetters{Queue: "f", IDs: []domain.MessageID{id}})
 		require.NoError(t, err)
 	}
 	b.verify()

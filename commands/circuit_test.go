@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -269,14 +269,14 @@ func TestG1G5DeadLettersInOtherHands(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, 50*time.Millisecond, 1)
 	b.declare("to", spec.Standard, commands.PolicyPatch{})
-	var ids []eventstore.MessageID
+	var ids []domain.MessageID
 	for _, payload := range numbered(9) {
 		ids = append(ids, b.publish("f", keyed("k", payload)...)...)
 	}
 	b.publish("f", keyed("other", "1", "2")...)
 	held, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
-	redrive := func(tx pgx.Tx, ids ...eventstore.MessageID) {
+	redrive := func(tx pgx.Tx, ids ...domain.MessageID) {
 		t.Helper()
 		done, err := tx.Exec(ctx, `select r.message_id from leat.recover('f', $1, target => 'to') r where r.result = 'recovered'`, ids)
 		require.NoError(t, err)
@@ -428,7 +428,7 @@ func TestG5OpenPublishWhileItOpens_Long(t *testing.T) {
 		b.reject(b.take("f", "k"))
 		require.Equal(t, []string{"true"}, texts(t, b.pool, `select late_arrivals::text from leat.circuits`))
 		_, err = b.CloseCircuit(ctx, commands.CircuitRequest{Queue: "f", RoutingKey: "k"}, true)
-		require.Equal(t, eventstore.Busy, refusal(t, err).Code)
+		require.Equal(t, domain.Busy, refusal(t, err).Code)
 		if !commit {
 			require.NoError(t, publishing.Rollback(ctx))
 			b.waitNoStragglers()
@@ -548,12 +548,12 @@ func TestG5OpenedByHand(t *testing.T) {
 	b.declare("s", spec.Standard, commands.PolicyPatch{})
 	for _, bad := range []struct {
 		req   commands.CircuitRequest
-		code  eventstore.Code
+		code  domain.Code
 		field string
 	}{
-		{commands.CircuitRequest{Queue: "s"}, eventstore.InvalidField, "name"},
-		{commands.CircuitRequest{Queue: "nope"}, eventstore.ChannelNotFound, ""},
-		{commands.CircuitRequest{Queue: "f", RoutingKey: "\x00"}, eventstore.InvalidField, "routingKey"},
+		{commands.CircuitRequest{Queue: "s"}, domain.InvalidField, "name"},
+		{commands.CircuitRequest{Queue: "nope"}, domain.ChannelNotFound, ""},
+		{commands.CircuitRequest{Queue: "f", RoutingKey: "\x00"}, domain.InvalidField, "routingKey"},
 	} {
 		_, err := b.OpenCircuit(ctx, bad.req)
 		require.Equal(t, bad.code, refusal(t, err).Code)
@@ -582,7 +582,7 @@ func TestG5RecoveredAlone(t *testing.T) {
 	b := circuits(t, 0, 1)
 	ids := b.publish("f", keyed("k", numbered(9)...)...)
 	b.reject(b.take("f", "k"))
-	exec(t, b.pool, `select leat.recover('f', $1)`, []eventstore.MessageID{ids[3], ids[5], ids[7]})
+	exec(t, b.pool, `select leat.recover('f', $1)`, []domain.MessageID{ids[3], ids[5], ids[7]})
 	b.ack("f", b.take("f", "k"))
 	b.reject(b.take("f", "k"))
 	last := b.take("f", "k")

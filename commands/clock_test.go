@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -37,7 +37,7 @@ func TestShiftedClock(t *testing.T) {
 		}
 		require.NoError(t, publish(commands.Message{ExpiresAt: now.Add(time.Hour)}))
 		require.NoError(t, publish(commands.Message{DeliverAt: now.Add(-time.Hour)}))
-		past := &eventstore.Error{Code: eventstore.InvalidField}
+		past := &domain.Error{Code: domain.InvalidField}
 		require.ErrorIs(t, publish(commands.Message{ExpiresAt: time.Now().Add(time.Hour)}), past)
 		require.ErrorIs(t, publish(commands.Message{DeliverAt: time.Now().Add(time.Hour)}), past)
 		got, err := b.Poll(ctx, commands.PollRequest{Queue: "q", Max: 10})

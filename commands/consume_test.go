@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -60,17 +60,17 @@ func TestG8BadConsumers(t *testing.T) {
 	require.Equal(t, "prefetch", refusal(t, err).Field)
 	for _, name := range []string{"nope", "e", "a\x00"} {
 		_, err := b.Consume(ctx, commands.ConsumeRequest{Queue: name, Prefetch: 1})
-		require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+		require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 	}
 	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1})
 	_, err = c.Ack(ctx, []string{"x"})
-	require.Equal(t, eventstore.ReceiptMalformed, refusal(t, err).Code)
+	require.Equal(t, domain.ReceiptMalformed, refusal(t, err).Code)
 	_, err = c.Nack(ctx, commands.NackRequest{SettleRequest: commands.SettleRequest{Receipts: []string{"1:1"}}, Action: "x"})
 	require.Equal(t, "action", refusal(t, err).Field)
 	_, _, err = c.Extend(ctx, []string{"1:1"}, 1)
 	require.Equal(t, "lease", refusal(t, err).Field)
 	_, err = c.Release(ctx, nil)
-	require.Equal(t, eventstore.BatchEmpty, refusal(t, err).Code)
+	require.Equal(t, domain.BatchEmpty, refusal(t, err).Code)
 }
 
 // With a prefetch of 1, the consumer never has more than one message.
@@ -209,7 +209,7 @@ func TestConsumerDoesNotStarve(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, result.Failed, 2)
 	for _, failed := range result.Failed {
-		require.Contains(t, []eventstore.Code{eventstore.LeaseLost, eventstore.AlreadySettled}, failed.Code)
+		require.Contains(t, []domain.Code{domain.LeaseLost, domain.AlreadySettled}, failed.Code)
 	}
 	b.waitStates("q", "dead:4")
 }
@@ -308,7 +308,7 @@ func TestConsumerOfDeletedQueue(t *testing.T) {
 	require.NoError(t, b.DeleteChannel(ctx, "", "q", true))
 	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	_, err := c.Next(ctx, timeout)
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 	c.Close()
 	b.publishTexts("q", "", "x")
 	require.Len(t, next(t, b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 10})), 1)
@@ -324,7 +324,7 @@ func TestConsumerOutlastsLostViews(t *testing.T) {
 	nothing(t, c)
 	exec(t, b.pool, `select leat_core.lose_views()`)
 	_, err := c.Next(ctx, timeout)
-	require.Equal(t, eventstore.ViewsRebuilding, refusal(t, err).Code)
+	require.Equal(t, domain.ViewsRebuilding, refusal(t, err).Code)
 	b.publishTexts("q", "", "x")
 	quiet, err := c.Next(ctx, 600*time.Millisecond)
 	require.NoError(t, err)
@@ -346,14 +346,14 @@ func TestStopReleasesConsumers(t *testing.T) {
 		go func() {
 			defer c.Close()
 			_, err := c.Next(ctx, timeout)
-			assert.ErrorIs(t, err, &eventstore.Error{Code: eventstore.ShuttingDown})
+			assert.ErrorIs(t, err, &domain.Error{Code: domain.ShuttingDown})
 		}()
 	}
 	b.stop()
 	require.Equal(t, "ready:50", b.states("q"))
 	b.verify()
 	_, err := b.Consume(ctx, commands.ConsumeRequest{Queue: "q", Prefetch: 10})
-	require.Equal(t, eventstore.ShuttingDown, refusal(t, err).Code)
+	require.Equal(t, domain.ShuttingDown, refusal(t, err).Code)
 }
 
 // Two brokers: messages that a consumer releases at one broker go to the consumer at the

@@ -16,6 +16,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -119,7 +120,7 @@ func (b broker) consumers(queue string) int {
 func (b broker) inUse(req commands.ConsumeRequest) {
 	b.t.Helper()
 	_, err := b.Consume(ctx, req)
-	require.Equal(b.t, eventstore.QueueInUse, refusal(b.t, err).Code)
+	require.Equal(b.t, domain.QueueInUse, refusal(b.t, err).Code)
 }
 
 // closeLast closes a queue's last consumer, and returns when other brokers can know that. Close waits only a second for
@@ -151,7 +152,7 @@ func TestExclusiveConsumer(t *testing.T) {
 			require.Equal(t, 1, other.consumers("q"))
 		}
 		_, err := b.Change(ctx, "me", deleteUnused)
-		require.Equal(t, eventstore.ChannelInUse, refusal(t, err).Code)
+		require.Equal(t, domain.ChannelInUse, refusal(t, err).Code)
 		a.closeLast("q", c)
 
 		one, two := b.consume(shared), a.consume(shared)
@@ -172,7 +173,7 @@ func TestExclusiveConsumer(t *testing.T) {
 		return won != nil
 	}, timeout, time.Millisecond)
 	_, err := lost.Next(ctx, timeout)
-	require.Equal(t, eventstore.QueueInUse, refusal(t, err).Code)
+	require.Equal(t, domain.QueueInUse, refusal(t, err).Code)
 	lost.Close()
 	won.Close()
 
@@ -180,7 +181,7 @@ func TestExclusiveConsumer(t *testing.T) {
 	_, err = b.Change(ctx, "me", deleteUnused)
 	require.NoError(t, err)
 	_, err = a.Consumers(ctx, "q")
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 }
 
 // Single active consumers take over one after another, in the order in which they connected to any broker.

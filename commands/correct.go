@@ -15,14 +15,15 @@ import (
 	"leat/commands/internal/publish"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // CorrectRequest replaces a dead letter with a corrected message. The parts that are not set stay as the dead letter has
 // them, but at least one has to be set.
 type CorrectRequest struct {
 	Queue string
-	ID    eventstore.MessageID // the dead letter's ID
-	Actor string               // for the log; "" when not known
+	ID    domain.MessageID // the dead letter's ID
+	Actor string           // for the log; "" when not known
 
 	Payload     []byte          // nil: unchanged; an empty slice is an empty payload
 	ContentType string          // "": unchanged
@@ -35,10 +36,10 @@ type CorrectRequest struct {
 
 // CorrectResult is the outcome of a correction.
 type CorrectResult struct {
-	MessageID    eventstore.MessageID
-	CircuitOpen  bool                // the correction bypassed its key's open circuit, which still blocks the key's other messages
-	DeadLettered bool                // the correction is held behind a circuit: after earlier messages of its key, or in another key or queue
-	Position     eventstore.Position // upper bound on the positions of the command's events
+	MessageID    domain.MessageID
+	CircuitOpen  bool            // the correction bypassed its key's open circuit, which still blocks the key's other messages
+	DeadLettered bool            // the correction is held behind a circuit: after earlier messages of its key, or in another key or queue
+	Position     domain.Position // upper bound on the positions of the command's events
 }
 
 // Correct publishes a corrected version of a dead letter, and removes the dead letter from its queue, in one
@@ -64,7 +65,7 @@ func (b Broker) Correct(ctx context.Context, req CorrectRequest) (CorrectResult,
 			b.env.Channels.Forget(req.Queue)
 			result, err = b.correctDeadLetter(ctx, &req)
 		}
-		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(begin) > lockRetryTimeout {
+		if !errors.Is(err, &domain.Error{Code: domain.Busy}) || time.Since(begin) > lockRetryTimeout {
 			return result, err
 		}
 		if err := b.env.Pause(ctx, pause); err != nil {
@@ -101,9 +102,9 @@ func (b Broker) correctDeadLetter(ctx context.Context, req *CorrectRequest) (res
 		case err != nil:
 			return stmt.NotExecuted(err)
 		case result.MessageID == 0:
-			return eventstore.NewError(eventstore.MessageNotDead, "Message %d is not among the dead letters of %s.", req.ID, req.Queue)
+			return domain.NewError(domain.MessageNotDead, "Message %d is not among the dead letters of %s.", req.ID, req.Queue)
 		case !routed:
-			return eventstore.NewError(eventstore.Unroutable, "No link of %s takes the correction, so the dead letter stays.", target.Name)
+			return domain.NewError(domain.Unroutable, "No link of %s takes the correction, so the dead letter stays.", target.Name)
 		}
 		return nil
 	})
@@ -116,7 +117,7 @@ func (b Broker) correctDeadLetter(ctx context.Context, req *CorrectRequest) (res
 
 func (req *CorrectRequest) check(target core.Channel) error {
 	if req.Payload == nil && req.ContentType == "" && req.Headers == nil && req.RoutingKey == nil {
-		return eventstore.NewError(eventstore.InvalidRequest,
+		return domain.NewError(domain.InvalidRequest,
 			"The correction changes nothing. Give a payload, content type, headers or routing key, or recover the dead letter as it is.")
 	}
 	var f check.Faults

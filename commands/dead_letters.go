@@ -13,13 +13,14 @@ import (
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // DeadLetters selects dead letters of a queue. Exactly one of IDs, Filter and All is set.
 type DeadLetters struct {
 	Queue  string
 	Actor  string // for the log; "" when not known
-	IDs    []eventstore.MessageID
+	IDs    []domain.MessageID
 	Filter *DeadLettersFilter
 	All    bool
 	// Progress gets the result so far after each transaction. Default: none.
@@ -35,25 +36,25 @@ type DeadLettersFilter struct {
 	ErrorClass   *string // error class that the last consumer gave, or empty for none; nil matches any
 	DiedAfter    time.Time
 	DiedBefore   time.Time // default: when the command starts, so that messages that fail again are not selected twice
-	FromID, ToID eventstore.MessageID
+	FromID, ToID domain.MessageID
 }
 
 // DeadLettersResult says what a command did with the selected dead letters.
 type DeadLettersResult struct {
-	Done        int64               // number of dead letters recovered or removed
-	CircuitOpen int64               // skipped because their key's circuit is not closed
-	QueueFull   int64               // skipped because a queue that evicts has no room for them
-	Kept        int64               // skipped because they would reach a queue that has forwarded them, and has kept them too
-	Remaining   int64               // dead letters left that match Filter or All, including the skipped ones
-	Failed      []FailedMessage     // failures among the messages selected by IDs
-	Position    eventstore.Position // upper bound on the positions of the command's events
-	Warning     string              // set if a message recovered by ID overtakes earlier dead letters that its circuit may still deliver
+	Done        int64           // number of dead letters recovered or removed
+	CircuitOpen int64           // skipped because their key's circuit is not closed
+	QueueFull   int64           // skipped because a queue that evicts has no room for them
+	Kept        int64           // skipped because they would reach a queue that has forwarded them, and has kept them too
+	Remaining   int64           // dead letters left that match Filter or All, including the skipped ones
+	Failed      []FailedMessage // failures among the messages selected by IDs
+	Position    domain.Position // upper bound on the positions of the command's events
+	Warning     string          // set if a message recovered by ID overtakes earlier dead letters that its circuit may still deliver
 }
 
 // FailedMessage is a selected message that the command could not process.
 type FailedMessage struct {
-	ID      eventstore.MessageID
-	Code    eventstore.Code // MessageNotDead, MessageNotFound, Unroutable, QueueFull, DeadLetterKept or Busy
+	ID      domain.MessageID
+	Code    domain.Code // MessageNotDead, MessageNotFound, Unroutable, QueueFull, DeadLetterKept or Busy
 	Message string
 }
 
@@ -81,11 +82,11 @@ from leat_core.settle_dead_ids($1, $3::text::leat.event_kind, $2, $4, nullif($5,
 
 // deadLetterCommand says what to do with the selected dead letters.
 type deadLetterCommand struct {
-	eventKind     eventstore.Kind               // MessageRecovered, MessageRedriven or MessagePurged
-	ttl           pgtype.Interval               // TTL of the recovered or redriven messages
-	redriveTarget string                        // the channel that gets redriven messages
-	pageSize      int                           // messages in one transaction
-	afterCommit   func(...eventstore.ChannelID) // called with the queue after each commit that changed something; may be nil
+	eventKind     domain.Kind               // MessageRecovered, MessageRedriven or MessagePurged
+	ttl           pgtype.Interval           // TTL of the recovered or redriven messages
+	redriveTarget string                    // the channel that gets redriven messages
+	pageSize      int                       // messages in one transaction
+	afterCommit   func(...domain.ChannelID) // called with the queue after each commit that changed something; may be nil
 }
 
 // runOnDeadLetters runs a command on the selected dead letters.
@@ -233,9 +234,9 @@ const (
 )
 
 // processIDs runs the command on selected ids, once for each id.
-func (w *deadLetterJob) processIDs(ctx context.Context, named []eventstore.MessageID) error {
+func (w *deadLetterJob) processIDs(ctx context.Context, named []domain.MessageID) error {
 	left := make([]int64, 0, len(named))
-	seen := make(map[eventstore.MessageID]bool, len(named))
+	seen := make(map[domain.MessageID]bool, len(named))
 	for _, id := range named {
 		if !seen[id] {
 			seen[id] = true
@@ -256,7 +257,7 @@ func (w *deadLetterJob) processIDs(ctx context.Context, named []eventstore.Messa
 		}
 		if !more {
 			for _, id := range busy {
-				w.recordFailure(id, eventstore.Busy, "Another transaction holds the message, its key, or the queue to which it would go.")
+				w.recordFailure(id, domain.Busy, "Another transaction holds the message, its key, or the queue to which it would go.")
 			}
 			return nil
 		}
@@ -280,15 +281,15 @@ func (w *deadLetterJob) processIDsOnce(ctx context.Context, ids []int64) (busy [
 		case deadStatusDone:
 			w.result.Done++
 		case deadStatusWrongState:
-			w.recordFailure(ids[i], eventstore.MessageNotDead, "The message is not among the dead letters.")
+			w.recordFailure(ids[i], domain.MessageNotDead, "The message is not among the dead letters.")
 		case deadStatusUnknown:
-			w.recordFailure(ids[i], eventstore.MessageNotFound, "There is no such message in this queue.")
+			w.recordFailure(ids[i], domain.MessageNotFound, "There is no such message in this queue.")
 		case deadStatusUnroutable:
-			w.recordFailure(ids[i], eventstore.Unroutable, "No link of the target channel takes the message.")
+			w.recordFailure(ids[i], domain.Unroutable, "No link of the target channel takes the message.")
 		case deadStatusNoRoom:
-			w.recordFailure(ids[i], eventstore.QueueFull, "The queue to which it would go is full, and would evict messages. Try again when consumers have made room.")
+			w.recordFailure(ids[i], domain.QueueFull, "The queue to which it would go is full, and would evict messages. Try again when consumers have made room.")
 		case deadStatusKept:
-			w.recordFailure(ids[i], eventstore.DeadLetterKept, "The queue that has forwarded it has kept the dead letter, so it would run twice. Recover it there.")
+			w.recordFailure(ids[i], domain.DeadLetterKept, "The queue that has forwarded it has kept the dead letter, so it would run twice. Recover it there.")
 		case deadStatusLocked:
 			busy = append(busy, ids[i])
 		}
@@ -297,8 +298,8 @@ func (w *deadLetterJob) processIDsOnce(ctx context.Context, ids []int64) (busy [
 	return busy, nil
 }
 
-func (w *deadLetterJob) recordFailure(id int64, code eventstore.Code, message string) {
-	w.result.Failed = append(w.result.Failed, FailedMessage{ID: eventstore.MessageID(id), Code: code, Message: message})
+func (w *deadLetterJob) recordFailure(id int64, code domain.Code, message string) {
+	w.result.Failed = append(w.result.Failed, FailedMessage{ID: domain.MessageID(id), Code: code, Message: message})
 }
 
 // deadLetterFilterSQL is an SQL expression that builds a leat.dead_filter value from the query parameters $2 to $9.
@@ -340,7 +341,7 @@ func (b Broker) checkDeadLetterRequest(req *DeadLetters, removes bool) error {
 }
 
 // checkSelection checks that a request selects in exactly one way. It adds the faults of single IDs to f.
-func checkSelection(f *check.Faults, ids []eventstore.MessageID, filtered, all bool) error {
+func checkSelection(f *check.Faults, ids []domain.MessageID, filtered, all bool) error {
 	ways := 0
 	for _, given := range []bool{ids != nil, filtered, all} {
 		if given {
@@ -349,11 +350,11 @@ func checkSelection(f *check.Faults, ids []eventstore.MessageID, filtered, all b
 	}
 	switch {
 	case ways != 1:
-		return eventstore.NewError(eventstore.InvalidRequest, "The request must select dead letters by one of ids, filter and all; it has %d of them.", ways)
+		return domain.NewError(domain.InvalidRequest, "The request must select dead letters by one of ids, filter and all; it has %d of them.", ways)
 	case ids != nil && len(ids) == 0:
-		return eventstore.NewError(eventstore.BatchEmpty, "The request holds no ids.")
+		return domain.NewError(domain.BatchEmpty, "The request holds no ids.")
 	case len(ids) > check.MaxMessageIDs:
-		return eventstore.NewError(eventstore.BatchTooLarge,
+		return domain.NewError(domain.BatchTooLarge,
 			"The request holds %d ids, more than %d.", len(ids), check.MaxMessageIDs)
 	}
 	for i, id := range ids {

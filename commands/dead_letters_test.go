@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -23,9 +23,9 @@ func TestPurgeDeadLetters(t *testing.T) {
 			require.NoError(t, err)
 			return res
 		}
-		res := purge(commands.DeadLetters{IDs: []eventstore.MessageID{a[1], a[3], ready, a[1]}})
+		res := purge(commands.DeadLetters{IDs: []domain.MessageID{a[1], a[3], ready, a[1]}})
 		require.EqualValues(t, 2, res.Done)
-		require.Equal(t, map[eventstore.MessageID]eventstore.Code{ready: eventstore.MessageNotDead}, failures(res))
+		require.Equal(t, map[domain.MessageID]domain.Code{ready: domain.MessageNotDead}, failures(res))
 		key := "a"
 		require.EqualValues(t, 3, purge(commands.DeadLetters{Filter: &commands.DeadLettersFilter{RoutingKey: &key}}).Done)
 		require.EqualValues(t, 2, purge(commands.DeadLetters{All: true}).Done)
@@ -64,21 +64,21 @@ func TestRecoverRefuses(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", spec.Standard, commands.PolicyPatch{})
-	long := make([]eventstore.MessageID, 1001)
+	long := make([]domain.MessageID, 1001)
 	for i := range long {
 		long[i] = 7
 	}
 	for name, c := range map[string]struct {
 		choice commands.DeadLetters
-		code   eventstore.Code
+		code   domain.Code
 	}{
-		"no choice":      {commands.DeadLetters{}, eventstore.InvalidRequest},
-		"two choices":    {commands.DeadLetters{All: true, IDs: []eventstore.MessageID{1}}, eventstore.InvalidRequest},
-		"no ids":         {commands.DeadLetters{IDs: []eventstore.MessageID{}}, eventstore.BatchEmpty},
-		"too many ids":   {commands.DeadLetters{IDs: long}, eventstore.BatchTooLarge},
-		"a bad id":       {commands.DeadLetters{IDs: []eventstore.MessageID{-1}}, eventstore.InvalidField},
-		"unknown reason": {commands.DeadLetters{Filter: &commands.DeadLettersFilter{Reason: "boredom"}}, eventstore.InvalidField},
-		"empty filter":   {commands.DeadLetters{Filter: &commands.DeadLettersFilter{}}, eventstore.InvalidField},
+		"no choice":      {commands.DeadLetters{}, domain.InvalidRequest},
+		"two choices":    {commands.DeadLetters{All: true, IDs: []domain.MessageID{1}}, domain.InvalidRequest},
+		"no ids":         {commands.DeadLetters{IDs: []domain.MessageID{}}, domain.BatchEmpty},
+		"too many ids":   {commands.DeadLetters{IDs: long}, domain.BatchTooLarge},
+		"a bad id":       {commands.DeadLetters{IDs: []domain.MessageID{-1}}, domain.InvalidField},
+		"unknown reason": {commands.DeadLetters{Filter: &commands.DeadLettersFilter{Reason: "boredom"}}, domain.InvalidField},
+		"empty filter":   {commands.DeadLetters{Filter: &commands.DeadLettersFilter{}}, domain.InvalidField},
 	} {
 		c.choice.Queue = "q"
 		_, err := b.Recover(ctx, commands.RecoverRequest{DeadLetters: c.choice})
@@ -89,7 +89,7 @@ func TestRecoverRefuses(t *testing.T) {
 	req := everything()
 	req.Queue = "nowhere"
 	_, err := b.Recover(ctx, req)
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 	req = everything()
 	req.TTL = -time.Second
 	_, err = b.Recover(ctx, req)

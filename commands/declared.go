@@ -9,7 +9,7 @@ import (
 
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Declared says how a channel was declared.
@@ -20,7 +20,7 @@ type Declared struct {
 	AMQP json.RawMessage
 	// Orphan says that the queue belongs to a connection to a broker that does not run any more.
 	Orphan bool
-	ID     eventstore.ChannelID
+	ID     domain.ChannelID
 }
 
 const channelDeclarationSQL = `-- commands.channelDeclaration
@@ -47,7 +47,7 @@ select exists (
 
 // Expiring reports whether a queue has expired messages that the background sweeper has yet to dead-letter. If the
 // parameter dropped is true, expired messages that will be dropped instead count too.
-func (b Broker) Expiring(ctx context.Context, queue eventstore.ChannelID, dropped bool) (expiring bool, err error) {
+func (b Broker) Expiring(ctx context.Context, queue domain.ChannelID, dropped bool) (expiring bool, err error) {
 	err = stmt.QueryRow(ctx, b.env.Pool, hasExpiredMessagesSQL, []any{queue, dropped}, &expiring)
 	return expiring, err
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -31,7 +31,7 @@ func TestG2DedupIDSurvivesARebuild(t *testing.T) {
 	b.link("exchange", "fifo", topic("#"))
 	channels := []string{"q", "fifo", "source", "exchange"}
 	earlier, later := commands.Message{DedupID: "earlier"}, commands.Message{DedupID: "later"}
-	originals := map[string]eventstore.MessageID{}
+	originals := map[string]domain.MessageID{}
 	for _, channel := range channels {
 		originals[channel] = b.publish(channel, earlier)[0]
 	}
@@ -39,7 +39,7 @@ func TestG2DedupIDSurvivesARebuild(t *testing.T) {
 	exec(t, b.pool, `select leat_core.lose_views()`)
 	for _, channel := range channels {
 		_, err := b.Publish(ctx, commands.PublishRequest{Channel: channel, Messages: []commands.Message{earlier, later}})
-		require.Equal(t, eventstore.Busy, refusal(t, err).Code, channel)
+		require.Equal(t, domain.Busy, refusal(t, err).Code, channel)
 		require.ErrorContains(t, err, "until the queue views are rebuilt", channel)
 	}
 	require.Empty(t, b.strayDedupIDs())
@@ -66,7 +66,7 @@ func TestDuplicateOfARefusedMessage(t *testing.T) {
 	request := commands.PublishRequest{Channel: "q", Partial: true, Messages: []commands.Message{
 		{DedupID: "1", Payload: []byte("a")}, {DedupID: "1", Payload: []byte("a")}, {DedupID: "1", Payload: []byte("b")},
 	}}
-	codes := func(result commands.PublishResult, err error) (list []eventstore.Code) {
+	codes := func(result commands.PublishResult, err error) (list []domain.Code) {
 		require.NoError(t, err)
 		for _, m := range result.Messages {
 			require.NotNil(t, m.Err)
@@ -74,11 +74,11 @@ func TestDuplicateOfARefusedMessage(t *testing.T) {
 		}
 		return list
 	}
-	require.Equal(t, []eventstore.Code{eventstore.QueueFull, eventstore.QueueFull, eventstore.QueueFull}, codes(b.Publish(ctx, request)))
+	require.Equal(t, []domain.Code{domain.QueueFull, domain.QueueFull, domain.QueueFull}, codes(b.Publish(ctx, request)))
 
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
-	require.Equal(t, []eventstore.Code{eventstore.QueueFull, eventstore.Busy, eventstore.Busy}, codes(b.PublishTx(ctx, tx, request)))
+	require.Equal(t, []domain.Code{domain.QueueFull, domain.Busy, domain.Busy}, codes(b.PublishTx(ctx, tx, request)))
 	require.NoError(t, tx.Commit(ctx))
 	require.Empty(t, b.strayDedupIDs())
 }

@@ -15,7 +15,7 @@
 //
 // # Errors
 //
-// A refused command returns an *[eventstore.Error], whose Code is listed in docs/reference/errors.md. The methods name
+// A refused command returns an *[domain.Error], whose Code is listed in docs/reference/errors.md. The methods name
 // the codes that are their own. Besides, commands fail with invalid_field, database_unavailable or disk_full, and with
 // shutting_down once [Broker.Run] stops. Those that need the queue views fail with views_rebuilding while the views are
 // lost; a publish then only appends to the log.

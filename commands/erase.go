@@ -15,6 +15,7 @@ import (
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 )
 
@@ -22,11 +23,11 @@ import (
 // are set, or at least one of RoutingKey, WithoutKey and Headers. Messages must match all fields that are
 // set.
 type EraseRequest struct {
-	IDs        []eventstore.MessageID // IDs of published messages or of any of their copies
-	Channel    string                 // where the messages were published, or copied; it may be deleted; "" selects all
-	RoutingKey *string                // the message's key in Channel; must not be empty
-	WithoutKey bool                   // selects messages without a routing key; excludes RoutingKey
-	Headers    json.RawMessage        // an object whose names and values the messages must have, none empty; 1 also matches "1"
+	IDs        []domain.MessageID // IDs of published messages or of any of their copies
+	Channel    string             // where the messages were published, or copied; it may be deleted; "" selects all
+	RoutingKey *string            // the message's key in Channel; must not be empty
+	WithoutKey bool               // selects messages without a routing key; excludes RoutingKey
+	Headers    json.RawMessage    // an object whose names and values the messages must have, none empty; 1 also matches "1"
 
 	Actor  string // for the log; "" when not known
 	Reason string // recorded in the log
@@ -35,7 +36,7 @@ type EraseRequest struct {
 	// log is still erased in the archive.
 	LogOnly bool
 	// From resumes an interrupted erasure at its Erasure.Next. Default: the beginning of the log.
-	From eventstore.Position
+	From domain.Position
 	// Progress gets the result so far after each transaction. Default: none.
 	Progress func(Erasure)
 
@@ -43,7 +44,7 @@ type EraseRequest struct {
 	WithEffects bool
 	// FindEffects looks up the messages that the given ones caused; pass queries.Queries.Effects. Without it, a dry run
 	// does not list them.
-	FindEffects func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error)
+	FindEffects func(ctx context.Context, causes []domain.MessageID, limit int) ([]domain.MessageID, error)
 
 	// Archived lists the messages that an archive search found for the same request. They are erased or counted with
 	// the others.
@@ -56,13 +57,13 @@ type EraseRequest struct {
 
 // Erasure says what an erasure has done so far.
 type Erasure struct {
-	Messages int64               // published messages whose payloads and headers are gone; in a dry run, messages that would be erased
-	Archived int64               // additional messages from EraseRequest.Archived that are no longer in the log
-	Purged   int64               // messages that were removed from queues, copies included
-	Next     eventstore.Position // messages before this position are done
-	End      eventstore.Position // the erasure ends here: later messages stay
-	Remains  *Remains            // nil until the erasure has finished, and in a dry run
-	Effects  *ErasureEffects     // only for a dry run or WithEffects; nil until the erasure has finished, or if there are none
+	Messages int64           // published messages whose payloads and headers are gone; in a dry run, messages that would be erased
+	Archived int64           // additional messages from EraseRequest.Archived that are no longer in the log
+	Purged   int64           // messages that were removed from queues, copies included
+	Next     domain.Position // messages before this position are done
+	End      domain.Position // the erasure ends here: later messages stay
+	Remains  *Remains        // nil until the erasure has finished, and in a dry run
+	Effects  *ErasureEffects // only for a dry run or WithEffects; nil until the erasure has finished, or if there are none
 }
 
 // Finished reports whether everything up to the end is done.
@@ -145,13 +146,13 @@ type eraseJob struct {
 	*EraseRequest
 	env        *core.Env
 	selection  erasure.Selection
-	channelIDs []eventstore.ChannelID // the channel IDs for EraseRequest.Channel; nil: all channels
+	channelIDs []domain.ChannelID // the channel IDs for EraseRequest.Channel; nil: all channels
 	result     Erasure
 
-	pendingMessageIDs []eventstore.MessageID // messages found but not yet erased; they may no longer be in the log
+	pendingMessageIDs []domain.MessageID // messages found but not yet erased; they may no longer be in the log
 	pageSize          int
-	countedInDryRun   map[eventstore.MessageID]bool // messages that a dry run has already counted
-	archiveRequestID  int64                         // the id in leat.archive_erasures; 0: there is none
+	countedInDryRun   map[domain.MessageID]bool // messages that a dry run has already counted
+	archiveRequestID  int64                     // the id in leat.archive_erasures; 0: there is none
 	causedMessages    causedMessageSet
 	archived          archivedMessages
 	residues          []erasure.Residue // with channel IDs in place of names
@@ -160,7 +161,7 @@ type eraseJob struct {
 
 func newEraseJob(env *core.Env, req *EraseRequest) *eraseJob {
 	return &eraseJob{
-		EraseRequest: req, env: env, result: Erasure{Next: max(req.From, 1)}, pageSize: initialErasePageSize, countedInDryRun: map[eventstore.MessageID]bool{},
+		EraseRequest: req, env: env, result: Erasure{Next: max(req.From, 1)}, pageSize: initialErasePageSize, countedInDryRun: map[domain.MessageID]bool{},
 		selection: erasure.Selection{RoutingKey: req.RoutingKey, Headers: erasure.ParseHeaders(req.Headers)},
 	}
 }
@@ -192,10 +193,10 @@ func (j *eraseJob) begin(ctx context.Context) error {
 
 // findAndEraseNext continues the search after a position, and returns the position reached. It erases messages in batches, because
 // each batch has to search the rest of the log for their copies and failures.
-func (j *eraseJob) findAndEraseNext(ctx context.Context, after eventstore.Position) (searched eventstore.Position, err error) {
+func (j *eraseJob) findAndEraseNext(ctx context.Context, after domain.Position) (searched domain.Position, err error) {
 	var (
 		headers pgtype.Text
-		origins []eventstore.MessageID
+		origins []domain.MessageID
 	)
 	if j.selection.Headers != nil {
 		headers = pgtype.Text{String: jsonOf(j.selection.Headers), Valid: true}
@@ -284,7 +285,7 @@ func (j *eraseJob) erasePage(ctx context.Context, s *eraseEventSearch, n int) er
 			j.result.Messages += p.erased
 			j.addPage(p)
 			return j.reportProgress(ctx)
-		case !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(begin) > eraseLockRetryTimeout:
+		case !errors.Is(err, &domain.Error{Code: domain.Busy}) || time.Since(begin) > eraseLockRetryTimeout:
 			return err
 		}
 		if err := cmp.Or(j.reportProgress(ctx), j.env.Pause(ctx, wait)); err != nil {
@@ -323,19 +324,19 @@ func (req *EraseRequest) check() error {
 	others := req.RoutingKey != nil || len(req.Headers) > 0
 	switch {
 	case len(req.Residues) > 0 && (others || req.IDs != nil || req.Channel != "" || req.Archived != nil):
-		return eventstore.NewError(eventstore.InvalidRequest, "The request has residues, so it must not select messages.")
+		return domain.NewError(domain.InvalidRequest, "The request has residues, so it must not select messages.")
 	case len(req.Residues) > 0:
-		req.IDs = []eventstore.MessageID{}
+		req.IDs = []domain.MessageID{}
 		req.LogOnly = true
 		req.FindArchived = nil
 	case req.IDs == nil && !others:
-		return eventstore.NewError(eventstore.InvalidRequest, "The request must select messages by messageIds, routingKey, withoutKey or headers.")
+		return domain.NewError(domain.InvalidRequest, "The request must select messages by messageIds, routingKey, withoutKey or headers.")
 	case req.IDs != nil && (others || req.Channel != ""):
-		return eventstore.NewError(eventstore.InvalidRequest, "The request selects messages by messageIds, so it must not have a channel, routingKey or headers.")
+		return domain.NewError(domain.InvalidRequest, "The request selects messages by messageIds, so it must not have a channel, routingKey or headers.")
 	case req.IDs != nil && len(req.IDs) == 0:
-		return eventstore.NewError(eventstore.BatchEmpty, "The request holds no messageIds.")
+		return domain.NewError(domain.BatchEmpty, "The request holds no messageIds.")
 	case len(req.IDs) > check.MaxMessageIDs:
-		return eventstore.NewError(eventstore.BatchTooLarge, "The request holds %d messageIds, more than %d.", len(req.IDs), check.MaxMessageIDs)
+		return domain.NewError(domain.BatchTooLarge, "The request holds %d messageIds, more than %d.", len(req.IDs), check.MaxMessageIDs)
 	}
 	for i, id := range req.IDs {
 		if id <= 0 {

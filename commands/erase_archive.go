@@ -6,21 +6,21 @@ import (
 	"slices"
 
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // ArchivedMessage is a published message that an archive has, and that the log may have dropped.
 type ArchivedMessage struct {
-	MessageID eventstore.MessageID
+	MessageID domain.MessageID
 	Channel   string // the message's channel; needed only if Effect is set
 	Effect    bool   // caused by the selected messages, so erased only if WithEffects is set
 }
 
 // archivedMessages tracks a job's progress through EraseRequest.Archived.
 type archivedMessages struct {
-	remaining             []eventstore.MessageID          // messages not yet added to a batch
-	uncountedIDs          map[eventstore.MessageID]bool   // messages to erase that have not been counted as missing from the log
-	causedMessageChannels map[eventstore.MessageID]string // the channel of each message that the selected ones caused
+	remaining             []domain.MessageID          // messages not yet added to a batch
+	uncountedIDs          map[domain.MessageID]bool   // messages to erase that have not been counted as missing from the log
+	causedMessageChannels map[domain.MessageID]string // the channel of each message that the selected ones caused
 }
 
 func (j *eraseJob) loadArchivedMessages(ctx context.Context) (err error) {
@@ -31,8 +31,8 @@ func (j *eraseJob) loadArchivedMessages(ctx context.Context) (err error) {
 		}
 	}
 	a := &j.archived
-	a.uncountedIDs = map[eventstore.MessageID]bool{}
-	a.causedMessageChannels = map[eventstore.MessageID]string{}
+	a.uncountedIDs = map[domain.MessageID]bool{}
+	a.causedMessageChannels = map[domain.MessageID]string{}
 	for _, m := range found {
 		if m.Effect && (j.DryRun || j.WithEffects) {
 			a.causedMessageChannels[m.MessageID] = m.Channel
@@ -47,7 +47,7 @@ func (j *eraseJob) loadArchivedMessages(ctx context.Context) (err error) {
 
 // resolveResidueChannels finds the channels of the request's residues.
 func (j *eraseJob) resolveResidueChannels(ctx context.Context) error {
-	channels := map[string][]eventstore.ChannelID{}
+	channels := map[string][]domain.ChannelID{}
 	for _, r := range j.Residues {
 		ids, known := channels[r.Channel]
 		if !known {
@@ -73,7 +73,7 @@ func (j *eraseJob) eraseArchivedMessages(ctx context.Context) error {
 			}
 			j.pendingMessageIDs = nil
 		}
-		var origins []eventstore.MessageID
+		var origins []domain.MessageID
 		if err := stmt.QueryRow(ctx, j.env.Pool, findErasableSQL, []any{ids, nil, nil, nil, 0, j.result.End, nil}, nil, &origins); err != nil {
 			return err
 		}
@@ -116,7 +116,7 @@ select coalesce((select r.id from renewed r), (select q.id from queued q), 0)`
 // enqueueArchiveErasure queues the erasure for the broker that archives the log, if there is one. It runs after validation,
 // and records each batch's message IDs before the batch is erased. After that, the IDs are the only way to find related
 // messages that exist only in the archive: corrections, forked copies, and messages caused by the erased ones.
-func (j *eraseJob) enqueueArchiveErasure(ctx context.Context, batch []eventstore.MessageID) error {
+func (j *eraseJob) enqueueArchiveErasure(ctx context.Context, batch []domain.MessageID) error {
 	// A request that starts beyond the log's end matches nothing, so do not queue it: the archiver would search from
 	// the beginning.
 	if j.LogOnly || j.From > j.result.End {

@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // ErasureEffects are the messages that the selected ones have caused, directly or not, and that were not erased before.
@@ -18,7 +18,7 @@ type ErasureEffects struct {
 
 // ErasureEffect is a published message that was caused by a selected one.
 type ErasureEffect struct {
-	MessageID eventstore.MessageID
+	MessageID domain.MessageID
 	Channel   string
 }
 
@@ -31,18 +31,18 @@ const (
 
 // causedMessageSet collects the messages caused by those that an erasure selects, across all its batches.
 type causedMessageSet struct {
-	channels  map[eventstore.MessageID]eventstore.ChannelID
+	channels  map[domain.MessageID]domain.ChannelID
 	truncated bool
 }
 
 // collectCausedMessages extends an erasure batch with its effects, meaning the messages caused by those in the batch. It does
 // so only for a dry run or if WithEffects is set. It returns the messages that the request erases.
-func (j *eraseJob) collectCausedMessages(ctx context.Context, s *eraseEventSearch) (erased map[eventstore.MessageID]bool, err error) {
+func (j *eraseJob) collectCausedMessages(ctx context.Context, s *eraseEventSearch) (erased map[domain.MessageID]bool, err error) {
 	if j.FindEffects == nil || !j.DryRun && !j.WithEffects {
 		return s.hasPayload, nil
 	}
 	if j.causedMessages.channels == nil {
-		j.causedMessages.channels = map[eventstore.MessageID]eventstore.ChannelID{}
+		j.causedMessages.channels = map[domain.MessageID]domain.ChannelID{}
 	}
 	selected := maps.Clone(s.hasPayload)
 	if !j.WithEffects && s.isLastBatch && len(j.archived.causedMessageChannels) > 0 { // a causal chain may pass through archived messages and back into the log
@@ -56,7 +56,7 @@ func (j *eraseJob) collectCausedMessages(ctx context.Context, s *eraseEventSearc
 	case !j.causedMessages.truncated:
 		err = s.addCausedMessages(ctx, maxCountedEffects)
 	}
-	if !j.WithEffects && (errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || errors.Is(err, &eventstore.Error{Code: eventstore.BatchTooLarge})) {
+	if !j.WithEffects && (errors.Is(err, &domain.Error{Code: domain.Busy}) || errors.Is(err, &domain.Error{Code: domain.BatchTooLarge})) {
 		j.causedMessages.truncated = true
 		err = nil
 	}
@@ -80,11 +80,11 @@ func (j *eraseJob) collectCausedMessages(ctx context.Context, s *eraseEventSearc
 // addCausedMessages extends the erasure batch with all messages that its messages caused, directly or indirectly. If their
 // number exceeds the given limit, it adds only some and returns an error.
 func (s *eraseEventSearch) addCausedMessages(ctx context.Context, room int) error {
-	asked := map[eventstore.MessageID]bool{}
+	asked := map[domain.MessageID]bool{}
 	for {
-		var added []eventstore.MessageID
+		var added []domain.MessageID
 		causes, _, _ := s.messageAndChannelIDs()
-		causes = slices.DeleteFunc(causes, func(id eventstore.MessageID) bool { return asked[id] })
+		causes = slices.DeleteFunc(causes, func(id domain.MessageID) bool { return asked[id] })
 		for len(causes) > 0 && room >= 0 { // follow the cheap causation index first; only finding copies needs a log search
 			effects, err := s.job.FindEffects(ctx, causes, room+len(asked)+len(causes)+1) // raise the limit, since results may include known messages
 			if err != nil {
@@ -105,7 +105,7 @@ func (s *eraseEventSearch) addCausedMessages(ctx context.Context, room int) erro
 			return err
 		}
 		if room < 0 {
-			return eventstore.NewError(eventstore.BatchTooLarge, "The messages have caused too many others for one erasure. Select fewer.")
+			return domain.NewError(domain.BatchTooLarge, "The messages have caused too many others for one erasure. Select fewer.")
 		}
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 	"leat/eventstore/spec"
 	"leat/queries"
@@ -20,7 +20,7 @@ func TestEraseKeepsVersions_Long(t *testing.T) {
 	b := setup(t)
 	b.stream("s", commands.PolicyPatch{Versioned: new(true)})
 	const key = "Lovelace"
-	var ids []eventstore.MessageID
+	var ids []domain.MessageID
 	publish := func() { ids = append(ids, b.publish("s", message(key, "1"))...) }
 	expect := func(head int64, versions ...int64) {
 		t.Helper()
@@ -50,7 +50,7 @@ func TestEraseKeepsVersions_Long(t *testing.T) {
 	publish()
 	exec(t, b.pool, `select leat_core.trim_streams(100)`)
 	expect(6, 4, 6)
-	b.erase(commands.EraseRequest{IDs: []eventstore.MessageID{ids[3], ids[5]}})
+	b.erase(commands.EraseRequest{IDs: []domain.MessageID{ids[3], ids[5]}})
 	expect(6) // the key stays at version 6, because its first message is still in the log
 	b.erase(commands.EraseRequest{IDs: ids[:1]})
 	expect(7) // erasing a key's last remaining message increments its version
@@ -104,7 +104,7 @@ func TestEraseKeysOfDeliveries_Long(t *testing.T) {
 	keys := func() []string {
 		return texts(t, b.pool, `select coalesce(routing_key, '-') from leat.events where kind = 'message.delivered' order by position`)
 	}
-	deliver := func(key string) []eventstore.MessageID {
+	deliver := func(key string) []domain.MessageID {
 		ids := b.publish("q", message(key, "1"))
 		b.ack("q", b.receive("q", 1)...)
 		return ids
@@ -116,7 +116,7 @@ func TestEraseKeysOfDeliveries_Long(t *testing.T) {
 	earlier := deliver("Somerville")
 	require.Equal(t, []string{"Lovelace", "Lovelace", "Menabrea", "Menabrea", "Somerville"}, keys())
 
-	b.erase(commands.EraseRequest{IDs: []eventstore.MessageID{ids[1], first[0]}})
+	b.erase(commands.EraseRequest{IDs: []domain.MessageID{ids[1], first[0]}})
 	require.Equal(t, []string{"-", "-", "-", "Menabrea", "Somerville"}, keys())
 	require.Empty(t, b.traces("Lovelace"))
 

@@ -14,6 +14,7 @@ import (
 
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 	"leat/projections/async"
@@ -27,7 +28,7 @@ type erasurePage struct {
 	tx          pgx.Tx
 	lockTimeout time.Duration // lock timeout, because publishers queue up behind this transaction
 
-	expectedEditPositions []eventstore.Position // events that this erasure transaction will probably edit
+	expectedEditPositions []domain.Position // events that this erasure transaction will probably edit
 	redaction             *eventstore.Redaction
 
 	blockingSince     time.Time // when the transaction began to block publishers; zero if it only purged queues
@@ -83,7 +84,7 @@ func (p *erasurePage) erase(ctx context.Context, tx pgx.Tx) error {
 	p.tx = tx
 	p.db = tx
 	var (
-		settled eventstore.Position
+		settled domain.Position
 		queued  bool
 	)
 	origins := p.subject.Origins()
@@ -124,7 +125,7 @@ func (p *erasurePage) run(ctx context.Context, statements ...stmt.Statement) err
 // loadEvents rereads the events that the initial search (eraseEventSearch) found for this page, and reads those appended since.
 func (p *erasurePage) loadEvents(ctx context.Context) error {
 	read := func(events []wire.Event, wanted func(*wire.Event) bool) error {
-		var positions []eventstore.Position
+		var positions []domain.Position
 		for i := range events {
 			if p.subject.Concerns(&events[i]) && wanted(&events[i]) {
 				positions = append(positions, events[i].Position)
@@ -161,14 +162,14 @@ func (p *erasurePage) loadEvents(ctx context.Context) error {
 		return err
 	}
 	relatives, err := p.correctionsAndForks(ctx) // the erasure lock prevents new stream forks from here on
-	if slices.ContainsFunc(relatives, func(id eventstore.MessageID) bool { return !p.eventSearch.subject.Has(id) }) {
+	if slices.ContainsFunc(relatives, func(id domain.MessageID) bool { return !p.eventSearch.subject.Has(id) }) {
 		return errNewCorrectionOrFork
 	}
 	return err
 }
 
 // readEventsAfter reads the events about the messages being erased that were appended after the given position.
-func (p *erasurePage) readEventsAfter(ctx context.Context, after eventstore.Position) error {
+func (p *erasurePage) readEventsAfter(ctx context.Context, after domain.Position) error {
 	w := logWindow{after + 1, math.MaxInt64}
 	if err := p.readPublishesAndCopies(ctx, p.addEventToSubject, p.subject.Origins(), w); err != nil {
 		return err
@@ -177,8 +178,8 @@ func (p *erasurePage) readEventsAfter(ctx context.Context, after eventstore.Posi
 }
 
 // lockAndErase takes the locks that block publishers, reads the events appended after a position, and applies the edits.
-func (p *erasurePage) lockAndErase(ctx context.Context, keys []keyErasureCandidate, settled eventstore.Position) error {
-	var keyed []eventstore.ChannelID
+func (p *erasurePage) lockAndErase(ctx context.Context, keys []keyErasureCandidate, settled domain.Position) error {
+	var keyed []domain.ChannelID
 	for _, k := range keys {
 		keyed = append(keyed, parseChannelID(k.Channel))
 	}
@@ -197,7 +198,7 @@ func (p *erasurePage) lockAndErase(ctx context.Context, keys []keyErasureCandida
 		return err
 	}
 	if len(p.subject.Messages()) > known {
-		return eventstore.NewError(eventstore.Busy, "A message was copied during its erasure.")
+		return domain.NewError(domain.Busy, "A message was copied during its erasure.")
 	}
 	if err := p.makePlan(ctx); err != nil {
 		return err
@@ -224,7 +225,7 @@ select k.channel_id::text, k.routing_key from leat_core.keys_in_history($1::text
 func (p *erasurePage) routingKeysToErase(ctx context.Context) ([]keyErasureCandidate, error) {
 	keys := p.subject.Keys()
 	if key := p.selectedKey(); key != nil {
-		var channels []eventstore.ChannelID
+		var channels []domain.ChannelID
 		if err := stmt.QueryRow(ctx, p.tx, keyedChannelsSQL, []any{p.job.channelIDs}, &channels); err != nil {
 			return nil, err
 		}
@@ -322,7 +323,7 @@ func (p *erasurePage) applyEdits(ctx context.Context) error {
 	if err := p.redaction.Add(ctx, p.editedPositions()); err != nil {
 		return err
 	}
-	p.hasUnsaltedHashes = slices.ContainsFunc(origins, func(id eventstore.MessageID) bool { return p.redaction.Limited(eventstore.Position(id)) })
+	p.hasUnsaltedHashes = slices.ContainsFunc(origins, func(id domain.MessageID) bool { return p.redaction.Limited(domain.Position(id)) })
 	actor := p.job.Actor
 	reason := p.job.selection.Conceal(p.job.Reason)
 	ids, _, dropped := p.messageAndChannelIDs()
@@ -337,9 +338,9 @@ func (p *erasurePage) applyEdits(ctx context.Context) error {
 }
 
 // editedPositions returns the sorted positions of the events that this erasure transaction changes.
-func (p *erasurePage) editedPositions() (positions []eventstore.Position) {
+func (p *erasurePage) editedPositions() (positions []domain.Position) {
 	for _, id := range p.subject.Origins() {
-		positions = append(positions, eventstore.Position(id))
+		positions = append(positions, domain.Position(id))
 	}
 	for _, d := range p.plan.Edits {
 		positions = append(positions, d.Events...)
@@ -350,14 +351,14 @@ func (p *erasurePage) editedPositions() (positions []eventstore.Position) {
 
 // formatChannelID returns the string that identifies a channel to package erasure. It is the channel's ID, because names
 // can be reused.
-func formatChannelID(id eventstore.ChannelID) string { return strconv.Itoa(int(id)) }
+func formatChannelID(id domain.ChannelID) string { return strconv.Itoa(int(id)) }
 
-func parseChannelID(name string) eventstore.ChannelID {
+func parseChannelID(name string) domain.ChannelID {
 	id, _ := strconv.ParseInt(name, 10, 32) // cannot fail: formatChannelID formatted it
-	return eventstore.ChannelID(id)
+	return domain.ChannelID(id)
 }
 
-func keyColumns(keys []erasure.Key) (channels []eventstore.ChannelID, names []string) {
+func keyColumns(keys []erasure.Key) (channels []domain.ChannelID, names []string) {
 	for _, k := range keys {
 		channels = append(channels, parseChannelID(k.Channel))
 		names = append(names, k.Name)

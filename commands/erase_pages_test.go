@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -118,13 +118,13 @@ func TestEraseInAnOldLog_Cost(t *testing.T) { // not parallel: it counts what th
 		require.NoError(t, b.pool.QueryRow(ctx, `with o as (delete from public.opened returning *) select max(partitions) from o`).Scan(&most))
 		return most
 	}
-	var old eventstore.MessageID
+	var old domain.MessageID
 	require.NoError(t, b.pool.QueryRow(ctx, `select min(position) from leat.events where stream_offset = 1 and kind = 'message.published'`).Scan(&old))
-	require.EqualValues(t, 1, b.erase(commands.EraseRequest{IDs: []eventstore.MessageID{old}}).Messages)
+	require.EqualValues(t, 1, b.erase(commands.EraseRequest{IDs: []domain.MessageID{old}}).Messages)
 	require.Less(t, opened(), 8)
-	var newest eventstore.MessageID // the search begins with parts of the log that end before this message
+	var newest domain.MessageID // the search begins with parts of the log that end before this message
 	require.NoError(t, b.pool.QueryRow(ctx, `select leat.publish('aged-stream', '1', 'z')`).Scan(&newest))
-	require.EqualValues(t, 1, b.erase(commands.EraseRequest{IDs: []eventstore.MessageID{newest}}).Messages)
+	require.EqualValues(t, 1, b.erase(commands.EraseRequest{IDs: []domain.MessageID{newest}}).Messages)
 	require.Less(t, opened(), 8)
 	require.EqualValues(t, partitions, b.erase(commands.EraseRequest{RoutingKey: new("a"), Channel: "aged-stream"}).Messages)
 	require.Less(t, opened(), 16+8)

@@ -9,6 +9,7 @@ import (
 
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 )
@@ -44,13 +45,13 @@ func (r *eraseReader) selectedKey() *string {
 // messageAndChannelIDs returns the IDs of the messages being erased and of their copies, and the channels that they belong to.
 // dropped lists those that are no longer in the log. If there are any, channels is nil, because their channels are
 // unknown.
-func (r *eraseReader) messageAndChannelIDs() (ids []eventstore.MessageID, channels []eventstore.ChannelID, dropped []eventstore.MessageID) {
-	channels = []eventstore.ChannelID{}
+func (r *eraseReader) messageAndChannelIDs() (ids []domain.MessageID, channels []domain.ChannelID, dropped []domain.MessageID) {
+	channels = []domain.ChannelID{}
 	for _, m := range r.subject.Messages() {
 		ids = append(ids, m.ID)
 		channels = append(channels, parseChannelID(m.Channel))
 	}
-	dropped = slices.DeleteFunc(r.subject.Origins(), func(id eventstore.MessageID) bool {
+	dropped = slices.DeleteFunc(r.subject.Origins(), func(id domain.MessageID) bool {
 		_, found := slices.BinarySearch(ids, id)
 		return found
 	})
@@ -97,7 +98,7 @@ where e.position is not null`
 func (r *eraseReader) readEvents(ctx context.Context, visit eventVisitor, positions string, args ...any) error {
 	var (
 		e            eventToErase
-		ends, erased []eventstore.MessageID
+		ends, erased []domain.MessageID
 	)
 	rows, _ := r.db.Query(ctx, eventsToEraseSQL(positions), args...)
 	_, err := pgx.ForEachRow(rows, []any{
@@ -105,7 +106,7 @@ func (r *eraseReader) readEvents(ctx context.Context, visit eventVisitor, positi
 		&e.Messages, &ends, &e.Origins, (*[]byte)(&e.Data), &e.hasUnsaltedHash, &e.hasPayload, &erased,
 	}, func() error {
 		for pair := range slices.Chunk(ends, 2) {
-			e.Ranges = append(e.Ranges, [2]eventstore.MessageID(pair))
+			e.Ranges = append(e.Ranges, [2]domain.MessageID(pair))
 		}
 		r.subject.ErasedBefore(erased...)
 		visit(&e)
@@ -115,8 +116,8 @@ func (r *eraseReader) readEvents(ctx context.Context, visit eventVisitor, positi
 	return err
 }
 
-func (r *eraseReader) readPublishesAndCopies(ctx context.Context, visit eventVisitor, origins []eventstore.MessageID, w logWindow) error {
-	if len(origins) == 0 || eventstore.Position(slices.Min(origins)) >= w.High {
+func (r *eraseReader) readPublishesAndCopies(ctx context.Context, visit eventVisitor, origins []domain.MessageID, w logWindow) error {
+	if len(origins) == 0 || domain.Position(slices.Min(origins)) >= w.High {
 		return nil
 	}
 	return r.readEvents(ctx, visit, `leat_core.arrivals_of($1, $2, $3)`, origins, w.Low, w.High)
@@ -131,7 +132,7 @@ func (r *eraseReader) relatedEventsReader() func(context.Context, eventVisitor, 
 	}
 	_, producers := keyColumns(r.subject.Producers())
 	return func(ctx context.Context, visit eventVisitor, w logWindow) error {
-		var deliveries []eventstore.Position
+		var deliveries []domain.Position
 		err := r.readEvents(ctx, func(e *eventToErase) {
 			visit(e)
 			if isDelivery(&e.Event) {
@@ -152,9 +153,9 @@ select array(select leat_core.fork_relatives($1, $2))`
 
 // correctionsAndForks returns the messages that share most of their data with those being erased: corrected versions of dead
 // letters, their originals, and the partial copies made when a stream is forked in the middle of a message.
-func (r *eraseReader) correctionsAndForks(ctx context.Context) (parts []eventstore.MessageID, err error) {
+func (r *eraseReader) correctionsAndForks(ctx context.Context) (parts []domain.MessageID, err error) {
 	var (
-		streams []eventstore.ChannelID
+		streams []domain.ChannelID
 		offsets []int64
 	)
 	for _, m := range r.subject.Messages() {

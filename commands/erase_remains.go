@@ -10,6 +10,7 @@ import (
 
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // eraseFindings accumulates what an erasure's transactions have found, for the final report of where data may remain.
@@ -17,8 +18,8 @@ type eraseFindings struct {
 	fieldsKeptInHashes []string // names of the fields that old log seals (integrity hashes) retain
 	hasUnsaltedHashes  bool
 	scheduleNames      []string
-	channels           []eventstore.ChannelID
-	editedPositions    []eventstore.Position
+	channels           []domain.ChannelID
+	editedPositions    []domain.Position
 }
 
 func (f *eraseFindings) addPage(p *erasurePage) {

@@ -9,6 +9,7 @@ import (
 
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 )
@@ -17,22 +18,22 @@ import (
 // outside any transaction. Each erasurePage then rereads these events, and searches only newer ones.
 type eraseEventSearch struct {
 	eraseReader
-	searchedTo  eventstore.Position // the search has covered all events up to this position
+	searchedTo  domain.Position // the search has covered all events up to this position
 	windows     []logWindow
 	isLastBatch bool // this is the last batch
 
 	// Messages still to erase. Corrected or forked copies come before their originals, because a retry can find such a
 	// copy only through its original.
-	remainingMessageIDs []eventstore.MessageID
-	hasPayload          map[eventstore.MessageID]bool // messages that still have their payloads
-	messageCountByKey   map[erasure.Key]int           // number of messages to erase per key
+	remainingMessageIDs []domain.MessageID
+	hasPayload          map[domain.MessageID]bool // messages that still have their payloads
+	messageCountByKey   map[erasure.Key]int       // number of messages to erase per key
 
 	publishAndCopyEvents, relatedEvents []wire.Event // publish and copy events, and other related events; without their data
 	eventsNamingProducers               []wire.Event // events that name the messages' producers; the first transaction pseudonymizes them all
 }
 
 // logWindow is a range of positions whose partitions one statement may lock.
-type logWindow struct{ Low, High eventstore.Position }
+type logWindow struct{ Low, High domain.Position }
 
 const (
 	logPartitionEndsSQL = `-- commands.logPartitionEnds
@@ -47,7 +48,7 @@ select leat_core.settled_position()`
 // logWindows splits the log into position ranges, each with few enough partitions for one statement to lock.
 func logWindows(ctx context.Context, db stmt.Querier) ([]logWindow, error) {
 	rows, _ := db.Query(ctx, logPartitionEndsSQL)
-	ends, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.Position])
+	ends, err := pgx.CollectRows(rows, pgx.RowTo[domain.Position])
 	windows := []logWindow{{1, math.MaxInt64}}
 	for i := partitionsPerWindow; i < len(ends); i += partitionsPerWindow {
 		windows[len(windows)-1].High = ends[i-1]
@@ -58,8 +59,8 @@ func logWindows(ctx context.Context, db stmt.Querier) ([]logWindow, error) {
 
 // findRelatedEvents finds the events related to a batch of messages. With the last batch, the erasure also removes any other data
 // that matches the selection.
-func (j *eraseJob) findRelatedEvents(ctx context.Context, origins []eventstore.MessageID, last bool) (s *eraseEventSearch, err error) {
-	s = &eraseEventSearch{eraseReader: j.newReader(j.env.Pool, last), isLastBatch: last, hasPayload: map[eventstore.MessageID]bool{}, messageCountByKey: map[erasure.Key]int{}}
+func (j *eraseJob) findRelatedEvents(ctx context.Context, origins []domain.MessageID, last bool) (s *eraseEventSearch, err error) {
+	s = &eraseEventSearch{eraseReader: j.newReader(j.env.Pool, last), isLastBatch: last, hasPayload: map[domain.MessageID]bool{}, messageCountByKey: map[erasure.Key]int{}}
 	if err := stmt.QueryRow(ctx, s.db, settledPositionSQL, nil, &s.searchedTo); err != nil {
 		return nil, err
 	}
@@ -70,7 +71,7 @@ func (j *eraseJob) findRelatedEvents(ctx context.Context, origins []eventstore.M
 }
 
 // searchWithRelatives searches the log for the newly added messages, and for their corrections and forks.
-func (s *eraseEventSearch) searchWithRelatives(ctx context.Context, added []eventstore.MessageID) error {
+func (s *eraseEventSearch) searchWithRelatives(ctx context.Context, added []domain.MessageID) error {
 	for {
 		s.remainingMessageIDs = slices.Concat(added, s.remainingMessageIDs)
 		if err := s.search(ctx, added); err != nil {
@@ -92,7 +93,7 @@ func (s *eraseEventSearch) searchWithRelatives(ctx context.Context, added []even
 }
 
 // search finds the publish and copy events of the added messages, and the other related events of all messages.
-func (s *eraseEventSearch) search(ctx context.Context, added []eventstore.MessageID) error {
+func (s *eraseEventSearch) search(ctx context.Context, added []domain.MessageID) error {
 	keep := func(list *[]wire.Event) eventVisitor {
 		return func(e *eventToErase) {
 			s.addEventToSubject(e)
@@ -101,7 +102,7 @@ func (s *eraseEventSearch) search(ctx context.Context, added []eventstore.Messag
 				Messages: e.Messages, Ranges: e.Ranges, Origins: e.Origins,
 			})
 			if e.hasPayload {
-				s.hasPayload[eventstore.MessageID(e.Position)] = true
+				s.hasPayload[domain.MessageID(e.Position)] = true
 			}
 		}
 	}
@@ -148,8 +149,8 @@ where s.kind = 'catalog.snapshot' and leat_core.is_rare(s.kind, s.data) and s.da
 // findProducers identifies the producers that appended the messages being erased through the Durable Streams protocol.
 func (s *eraseEventSearch) findProducers(ctx context.Context, visit eventVisitor) error {
 	var (
-		ids           []eventstore.MessageID
-		streams, kept []eventstore.ChannelID
+		ids           []domain.MessageID
+		streams, kept []domain.ChannelID
 	)
 	origins := s.subject.Origins()
 	for _, m := range s.subject.Messages() {
@@ -173,8 +174,8 @@ func (s *eraseEventSearch) findProducers(ctx context.Context, visit eventVisitor
 				return err
 			}
 		}
-		low, _ := slices.BinarySearch(ids, eventstore.MessageID(w.Low))
-		high, _ := slices.BinarySearch(ids, eventstore.MessageID(w.High))
+		low, _ := slices.BinarySearch(ids, domain.MessageID(w.Low))
+		high, _ := slices.BinarySearch(ids, domain.MessageID(w.High))
 		if low == high {
 			continue
 		}
@@ -193,8 +194,8 @@ func (s *eraseEventSearch) nextPageLength(size int) (n int) {
 	if len(s.remainingMessageIDs) == 0 {
 		return 0
 	}
-	w := s.windows[slices.IndexFunc(s.windows, func(w logWindow) bool { return eventstore.Position(s.remainingMessageIDs[0]) < w.High })]
-	for n < min(size, len(s.remainingMessageIDs)) && eventstore.Position(s.remainingMessageIDs[n]) >= w.Low && eventstore.Position(s.remainingMessageIDs[n]) < w.High {
+	w := s.windows[slices.IndexFunc(s.windows, func(w logWindow) bool { return domain.Position(s.remainingMessageIDs[0]) < w.High })]
+	for n < min(size, len(s.remainingMessageIDs)) && domain.Position(s.remainingMessageIDs[n]) >= w.Low && domain.Position(s.remainingMessageIDs[n]) < w.High {
 		n++
 	}
 	return n

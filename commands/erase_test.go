@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -115,7 +116,7 @@ func TestEraseChoice(t *testing.T) {
 	var id int64
 	_, err := fmt.Sscan(copied[0], &id)
 	require.NoError(t, err)
-	require.Equal(t, int64(2), b.erase(commands.EraseRequest{IDs: []eventstore.MessageID{eventstore.MessageID(id), ids[0]}}).Purged)
+	require.Equal(t, int64(2), b.erase(commands.EraseRequest{IDs: []domain.MessageID{domain.MessageID(id), ids[0]}}).Purged)
 	require.Equal(t, []string{"2", "3"}, left())
 	dry := b.erase(commands.EraseRequest{RoutingKey: key("copied"), DryRun: true})
 	require.EqualValues(t, 2, dry.Messages)
@@ -126,19 +127,19 @@ func TestEraseChoice(t *testing.T) {
 
 	for _, bad := range []struct {
 		req   commands.EraseRequest
-		code  eventstore.Code
+		code  domain.Code
 		field string
 	}{
-		{commands.EraseRequest{}, eventstore.InvalidRequest, ""},
-		{commands.EraseRequest{Channel: "a"}, eventstore.InvalidRequest, ""},
-		{commands.EraseRequest{IDs: ids, RoutingKey: key("k")}, eventstore.InvalidRequest, ""},
-		{commands.EraseRequest{IDs: []eventstore.MessageID{}}, eventstore.BatchEmpty, ""},
-		{commands.EraseRequest{IDs: []eventstore.MessageID{-1}}, eventstore.InvalidField, "messageIds"},
-		{commands.EraseRequest{IDs: []eventstore.MessageID{1 << 60}}, eventstore.MessageNotFound, "messageIds"},
-		{commands.EraseRequest{Channel: "none", RoutingKey: key("k")}, eventstore.ChannelNotFound, "channel"},
-		{commands.EraseRequest{Headers: []byte(`[]`)}, eventstore.InvalidField, "headers"},
-		{commands.EraseRequest{Headers: []byte(`{ }`)}, eventstore.InvalidField, "headers"},
-		{commands.EraseRequest{RoutingKey: key("k"), From: -1}, eventstore.InvalidField, "from"},
+		{commands.EraseRequest{}, domain.InvalidRequest, ""},
+		{commands.EraseRequest{Channel: "a"}, domain.InvalidRequest, ""},
+		{commands.EraseRequest{IDs: ids, RoutingKey: key("k")}, domain.InvalidRequest, ""},
+		{commands.EraseRequest{IDs: []domain.MessageID{}}, domain.BatchEmpty, ""},
+		{commands.EraseRequest{IDs: []domain.MessageID{-1}}, domain.InvalidField, "messageIds"},
+		{commands.EraseRequest{IDs: []domain.MessageID{1 << 60}}, domain.MessageNotFound, "messageIds"},
+		{commands.EraseRequest{Channel: "none", RoutingKey: key("k")}, domain.ChannelNotFound, "channel"},
+		{commands.EraseRequest{Headers: []byte(`[]`)}, domain.InvalidField, "headers"},
+		{commands.EraseRequest{Headers: []byte(`{ }`)}, domain.InvalidField, "headers"},
+		{commands.EraseRequest{RoutingKey: key("k"), From: -1}, domain.InvalidField, "from"},
 	} {
 		_, err := b.Erase(ctx, bad.req)
 		e := refusal(t, err)
@@ -203,7 +204,7 @@ func TestEraseWaits_Long(t *testing.T) {
 	require.EqualValues(t, 1, b.erase(commands.EraseRequest{IDs: ids[5:6]}).Purged)
 	key := "k.0"
 	_, err = b.Erase(ctx, commands.EraseRequest{RoutingKey: &key})
-	require.Equal(t, eventstore.Busy, refusal(t, err).Code)
+	require.Equal(t, domain.Busy, refusal(t, err).Code)
 	require.NoError(t, tx.Rollback(ctx))
 	require.Equal(t, "ready:4", b.states("q"))
 	b.verify()
@@ -234,7 +235,7 @@ func TestEraseBesideARetry(t *testing.T) {
 
 	var (
 		both    errgroup.Group
-		retried eventstore.MessageID
+		retried domain.MessageID
 	)
 	both.Go(func() error {
 		_, err := b.Erase(ctx, commands.EraseRequest{IDs: ids})

@@ -5,7 +5,7 @@ import (
 
 	"leat/commands/internal/deliver"
 	"leat/commands/internal/publish"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Test hooks for observing and pausing deliveries; see deliver.Probe.
@@ -24,9 +24,9 @@ func (b *Broker) InLine() int  { n, _, _ := b.probe().Polls(); return n }
 func (b *Broker) AtRest() int  { _, n, _ := b.probe().Polls(); return n }
 func (b *Broker) Waiting() int { _, _, n := b.probe().Polls(); return n }
 
-func (b *Broker) HoldClaims() (release func())                  { return b.probe().HoldClaims() }
-func (b *Broker) Took(queue eventstore.ChannelID) time.Duration { return b.probe().Took(queue) }
-func (b *Broker) SkipFullScans(queue eventstore.ChannelID) bool {
+func (b *Broker) HoldClaims() (release func())              { return b.probe().HoldClaims() }
+func (b *Broker) Took(queue domain.ChannelID) time.Duration { return b.probe().Took(queue) }
+func (b *Broker) SkipFullScans(queue domain.ChannelID) bool {
 	return b.probe().SkipFullScans(queue)
 }
 
@@ -36,7 +36,7 @@ func (b *Broker) HoldPublishes() (waiting func() int, release func()) {
 	return b.publisher.HoldBatches()
 }
 
-func (b *Broker) FindReady(queues ...eventstore.ChannelID) []eventstore.ChannelID {
+func (b *Broker) FindReady(queues ...domain.ChannelID) []domain.ChannelID {
 	return b.probe().FindReady(queues)
 }
 

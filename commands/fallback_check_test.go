@@ -17,6 +17,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -35,7 +36,7 @@ func TestOneLookForAllQueues_Long(t *testing.T) {
 		queue := fmt.Sprint("q", i)
 		go func() {
 			got, err := b.Poll(ctx, commands.PollRequest{Queue: queue, Max: 1, Wait: time.Minute})
-			if refused, ok := errors.AsType[*eventstore.Error](err); ok {
+			if refused, ok := errors.AsType[*domain.Error](err); ok {
 				found <- queue + " " + string(refused.Code)
 				return
 			}

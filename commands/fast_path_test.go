@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -18,11 +18,11 @@ import (
 // books records the responses that clients got for one queue.
 type books struct {
 	mu        sync.Mutex
-	published map[eventstore.MessageID]bool
-	acked     map[eventstore.MessageID]int
+	published map[domain.MessageID]bool
+	acked     map[domain.MessageID]int
 }
 
-func (b *books) publish(ids ...eventstore.MessageID) {
+func (b *books) publish(ids ...domain.MessageID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, id := range ids {
@@ -47,8 +47,8 @@ func (b *books) ack(deliveries []commands.Delivery, failed []commands.FailedRece
 // changed reports whether an error only says that the queue was changed or deleted
 // meanwhile.
 func changed(err error) bool {
-	e := new(eventstore.Error)
-	return errors.As(err, &e) && (e.Code == eventstore.ChannelNotFound || e.Code == eventstore.Busy)
+	e := new(domain.Error)
+	return errors.As(err, &e) && (e.Code == domain.ChannelNotFound || e.Code == domain.Busy)
 }
 
 // unlessBusy repeats a call while publishes hold its locks.
@@ -57,8 +57,8 @@ func unlessBusy(t *testing.T, do func() error) {
 	var err error
 	require.Eventually(t, func() bool {
 		err = do()
-		e := new(eventstore.Error)
-		return !errors.As(err, &e) || e.Code != eventstore.Busy
+		e := new(domain.Error)
+		return !errors.As(err, &e) || e.Code != domain.Busy
 	}, timeout, time.Millisecond)
 	require.NoError(t, err)
 }
@@ -77,7 +77,7 @@ func TestPlainWaysMeetChanges_Long(t *testing.T) {
 	for round := range dbtest.Rounds(4, 40) {
 		mode := []string{spec.Standard, spec.FIFO}[round%2]
 		b.declare("q", mode, commands.PolicyPatch{Lease: new(time.Hour)})
-		said := &books{published: map[eventstore.MessageID]bool{}, acked: map[eventstore.MessageID]int{}}
+		said := &books{published: map[domain.MessageID]bool{}, acked: map[domain.MessageID]int{}}
 		var (
 			stop atomic.Bool
 			wg   sync.WaitGroup

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -48,8 +48,8 @@ func TestTwoBrokersShareQueues_Long(t *testing.T) {
 	var (
 		wg     sync.WaitGroup
 		mu     sync.Mutex
-		acked  = map[eventstore.MessageID]int{}
-		flying = map[eventstore.MessageID]bool{}
+		acked  = map[domain.MessageID]int{}
+		flying = map[domain.MessageID]bool{}
 		next   = map[string]int{} // next expected message, by queue and key
 	)
 	// The helper take records delivered messages, and give records settled ones.
@@ -143,7 +143,7 @@ func TestManySweepersDoNotDeadlock_Long(t *testing.T) {
 		serve(t, b.pool, commands.Config{})
 	}
 	const messages, keys = 600, 100
-	var firstOfKeys []eventstore.MessageID
+	var firstOfKeys []domain.MessageID
 	for _, mode := range []string{spec.Standard, spec.FIFO} {
 		b.declare(mode, mode, commands.PolicyPatch{MaxDeliveries: new(3), Retry: commands.RetryPatch{BaseDelay: new(10 * time.Millisecond)}})
 		batch := make([]commands.Message, messages)

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -202,7 +202,7 @@ func TestPriorityIsBounded(t *testing.T) {
 		for _, p := range priorities {
 			_, err := b.Publish(ctx, commands.PublishRequest{Channel: queue, Messages: []commands.Message{{Priority: p}}})
 			e := refusal(t, err)
-			require.Equal(t, eventstore.InvalidField, e.Code)
+			require.Equal(t, domain.InvalidField, e.Code)
 			require.Equal(t, "priority", e.Field)
 		}
 	}

@@ -17,6 +17,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
@@ -103,7 +104,7 @@ func useEverything(t *testing.T, b broker, mode string) {
 	require.NoError(t, b.DeleteChannel(ctx, "me", "q", true))
 }
 
-func askEverything(t *testing.T, pool *pgxpool.Pool, id eventstore.MessageID) {
+func askEverything(t *testing.T, pool *pgxpool.Pool, id domain.MessageID) {
 	t.Helper()
 	q := queries.New(pool)
 	_, err := q.Channels(ctx, queries.ChannelsFilter{})
@@ -120,7 +121,7 @@ func askEverything(t *testing.T, pool *pgxpool.Pool, id eventstore.MessageID) {
 	require.NotEmpty(t, history)
 	_, _, err = q.Events(ctx, queries.EventsFilter{})
 	require.NoError(t, err)
-	_, _, err = q.Events(ctx, queries.EventsFilter{Channel: "q", Kinds: []eventstore.Kind{eventstore.MessageAcked}})
+	_, _, err = q.Events(ctx, queries.EventsFilter{Channel: "q", Kinds: []domain.Kind{eventstore.MessageAcked}})
 	require.NoError(t, err)
 	_, err = q.Lineage(ctx, id, queries.LineageFilter{})
 	require.NoError(t, err)
@@ -162,7 +163,7 @@ func TestConcurrentDeclarations(t *testing.T) {
 	wg.Wait()
 	require.EqualValues(t, 1, created.Load())
 	_, _, err := b.DeclareChannel(ctx, "me", commands.ChannelSpec{Name: "q", Mode: spec.FIFO})
-	require.Equal(t, eventstore.ChannelConflict, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelConflict, refusal(t, err).Code)
 }
 
 // Two hundred callers share two connections, and all of them get a response.
@@ -275,9 +276,9 @@ func TestStatementTimeout_Long(t *testing.T) {
 	}), commands.Config{})
 	retryable := func(err error) {
 		t.Helper()
-		e, ok := errors.AsType[*eventstore.Error](err)
+		e, ok := errors.AsType[*domain.Error](err)
 		require.True(t, ok, "%v", err)
-		require.Equal(t, eventstore.DatabaseUnavailable, e.Code)
+		require.Equal(t, domain.DatabaseUnavailable, e.Code)
 		require.Positive(t, e.RetryAfter)
 	}
 	stored, refused := map[string]int{}, 0

@@ -15,6 +15,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations"
 	"leat/migrations/dbtest"
 	"leat/projections"
@@ -41,7 +42,7 @@ func moves(t *testing.T, conn *pgxpool.Conn, done <-chan struct{}) (messages int
 		for _, sql := range []string{`select leat.publish('q', 'x')`, `select leat.ack('q', array(select receipt from leat.poll('q')))`} {
 			for {
 				_, err := conn.Exec(t.Context(), sql)
-				if errors.Is(eventstore.FromPg(err), &eventstore.Error{Code: eventstore.Busy}) {
+				if errors.Is(eventstore.FromPg(err), &domain.Error{Code: domain.Busy}) {
 					continue
 				}
 				require.NoError(t, err)
@@ -149,7 +150,7 @@ func TestLongReadStopsNobody_Long(t *testing.T) {
 				return
 			}
 			require.Greater(t, moved, 2, "messages while the maintenance waits")
-			require.ErrorIs(t, eventstore.FromPg(err), &eventstore.Error{Code: eventstore.Busy})
+			require.ErrorIs(t, eventstore.FromPg(err), &domain.Error{Code: domain.Busy})
 			require.ErrorContains(t, err, fmt.Sprintf("process %d (user ", pid))
 			require.ErrorContains(t, err, "idle in transaction")
 

@@ -20,6 +20,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/migrations/pgserver"
@@ -38,9 +39,9 @@ type load struct {
 	settled   atomic.Int64 // confirmed acks
 
 	mu     sync.Mutex
-	stored map[eventstore.MessageID]string // payloads of confirmed publishes
-	acked  map[eventstore.MessageID]bool   // messages with a confirmed ack
-	failed map[string]int                  // errors by kind
+	stored map[domain.MessageID]string // payloads of confirmed publishes
+	acked  map[domain.MessageID]bool   // messages with a confirmed ack
+	failed map[string]int              // errors by kind
 }
 
 const (
@@ -59,7 +60,7 @@ func newLoad(b broker) *load {
 	b.declare("f", spec.FIFO, retry)
 	l := &load{
 		broker: b,
-		stored: map[eventstore.MessageID]string{}, acked: map[eventstore.MessageID]bool{}, failed: map[string]int{},
+		stored: map[domain.MessageID]string{}, acked: map[domain.MessageID]bool{}, failed: map[string]int{},
 	}
 	l.finished, l.stopped = make(chan struct{}), make(chan struct{})
 	l.finish = sync.OnceFunc(func() { close(l.finished) })
@@ -155,7 +156,7 @@ func (l *load) ackAll(queue string, got []commands.Delivery) {
 		for _, f := range res.Failed {
 			lost[f.Receipt] = true
 			// ReceiptUnknown is allowed, because the database failure may have lost the delivery itself.
-			assert.Contains(l.t, []eventstore.Code{eventstore.LeaseLost, eventstore.ReceiptUnknown}, f.Code)
+			assert.Contains(l.t, []domain.Code{domain.LeaseLost, domain.ReceiptUnknown}, f.Code)
 		}
 		l.mu.Lock()
 		for _, d := range got {
@@ -171,7 +172,7 @@ func (l *load) ackAll(queue string, got []commands.Delivery) {
 
 // note asserts that an error is retryable, counts it, and backs off briefly as a client would.
 func (l *load) note(what string, err error) bool {
-	e, ok := errors.AsType[*eventstore.Error](err)
+	e, ok := errors.AsType[*domain.Error](err)
 	if !assert.True(l.t, ok, "%s: %v", what, err) || !assert.Positive(l.t, e.RetryAfter, "%s: %v", what, err) {
 		return false
 	}
@@ -208,11 +209,11 @@ func (l *load) drain() {
 
 // logged has the fields of an event that these tests need.
 type logged struct {
-	Position   eventstore.Position
-	Kind       eventstore.Kind
+	Position   domain.Position
+	Kind       domain.Kind
 	Payload    string
 	Key        string
-	MessageIDs []eventstore.MessageID
+	MessageIDs []domain.MessageID
 }
 
 // events returns the log of messages.
@@ -268,13 +269,13 @@ type outcome struct {
 
 // readLog reads the outcomes of all messages. Nothing may happen to a message after its
 // ack, and no message of a FIFO key may overtake another.
-func (l *load) readLog() map[eventstore.MessageID]*outcome {
+func (l *load) readLog() map[domain.MessageID]*outcome {
 	l.t.Helper()
-	log := map[eventstore.MessageID]*outcome{}
-	waiting := map[string][]eventstore.MessageID{} // messages of each key without an ack, in order
+	log := map[domain.MessageID]*outcome{}
+	waiting := map[string][]domain.MessageID{} // messages of each key without an ack, in order
 	for _, e := range l.events() {
 		if e.Kind == eventstore.MessagePublished {
-			id := eventstore.MessageID(e.Position)
+			id := domain.MessageID(e.Position)
 			log[id] = &outcome{payload: e.Payload, key: e.Key}
 			waiting[e.Key] = append(waiting[e.Key], id)
 			continue

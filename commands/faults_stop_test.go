@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -34,7 +34,7 @@ func TestStopAnswersEverybody(t *testing.T) {
 	)
 	ended := func(err error) {
 		e := refusal(t, err)
-		assert.Equal(t, eventstore.ShuttingDown, e.Code)
+		assert.Equal(t, domain.ShuttingDown, e.Code)
 		assert.Positive(t, e.RetryAfter)
 	}
 	for i := range 10 * queues {

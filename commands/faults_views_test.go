@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -59,7 +59,7 @@ func TestG3NoReceiptTwiceAfterCrash_System(t *testing.T) {
 	b.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	const messages = 100
 	b.publishTexts("q", "", numbered(messages)...)
-	var last eventstore.Position
+	var last domain.Position
 	for range messages {
 		last = max(last, b.receive("q", 1)[0].Receipt.Delivery)
 	}

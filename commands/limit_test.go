@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
@@ -22,7 +23,7 @@ func limit(messages int64) commands.PolicyPatch {
 }
 
 // tryPublish publishes n messages, and returns the code of the refusal, or "".
-func (b broker) tryPublish(channel, actor string, n int) eventstore.Code {
+func (b broker) tryPublish(channel, actor string, n int) domain.Code {
 	b.t.Helper()
 	_, err := b.Publish(ctx, commands.PublishRequest{Channel: channel, Actor: actor, Messages: make([]commands.Message, n)})
 	if err == nil {
@@ -55,7 +56,7 @@ func TestLimitHoldsExactly(t *testing.T) {
 			for i := range 8 {
 				publishers.Go(func() {
 					for size := 40; size > 0; {
-						n, code := 1+random.IntN(size), eventstore.Code("")
+						n, code := 1+random.IntN(size), domain.Code("")
 						switch i % 4 {
 						case 0:
 							if _, err := b.pool.Exec(ctx, `select leat.publish_batch($1, array_fill('x'::text, array[$2::int]))`, queue, n); err != nil {
@@ -69,7 +70,7 @@ func TestLimitHoldsExactly(t *testing.T) {
 						if code == "" {
 							stored.Add(int64(n))
 						} else {
-							assertCode(t, eventstore.QueueFull, code)
+							assertCode(t, domain.QueueFull, code)
 							size = n - 1 // smaller requests may still fit
 						}
 					}
@@ -102,7 +103,7 @@ func TestLimitHoldsExactly(t *testing.T) {
 	}
 }
 
-func assertCode(t *testing.T, want, have eventstore.Code) {
+func assertCode(t *testing.T, want, have domain.Code) {
 	if want != have {
 		t.Errorf("got %s, not %s", have, want)
 	}
@@ -122,20 +123,20 @@ func TestFullQueue(t *testing.T) {
 	for _, channel := range []string{"q", "x"} {
 		_, err := b.Publish(ctx, commands.PublishRequest{Channel: channel, Messages: make([]commands.Message, 2)})
 		e := refusal(t, err)
-		require.Equal(t, eventstore.QueueFull, e.Code)
+		require.Equal(t, domain.QueueFull, e.Code)
 		require.Equal(t, "The queue q is full.", e.Message)
 		require.Equal(t, -1, e.Index)
 		require.Positive(t, e.RetryAfter)
 	}
 	require.Empty(t, b.states("other"), "the copies are refused together")
-	require.Equal(t, eventstore.BatchTooLarge, b.tryPublish("q", "", 3), "this would never fit")
+	require.Equal(t, domain.BatchTooLarge, b.tryPublish("q", "", 3), "this would never fit")
 
 	// Messages in flight do not count towards the limit, and may return even to a full queue.
 	flying := b.receive("q", 1)
 	res, err := b.Publish(ctx, commands.PublishRequest{Channel: "q", Messages: make([]commands.Message, 2), Partial: true})
 	require.NoError(t, err)
 	require.Nil(t, res.Messages[0].Err)
-	require.Equal(t, eventstore.QueueFull, res.Messages[1].Err.Code)
+	require.Equal(t, domain.QueueFull, res.Messages[1].Err.Code)
 	_, err = b.Release(ctx, settle("q", flying...))
 	require.NoError(t, err)
 	require.Equal(t, "delayed:1 ready:2", b.states("q"))
@@ -154,7 +155,7 @@ func TestFullQueue(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "delayed:1 ready:3", b.states("q"))
 	b.verify()
-	require.Equal(t, eventstore.QueueFull, b.tryPublish("q", "", 1))
+	require.Equal(t, domain.QueueFull, b.tryPublish("q", "", 1))
 	b.ack("q", b.receive("q", 3)...)
 	require.Empty(t, b.tryPublish("q", "", 1))
 	b.verify()
@@ -185,7 +186,7 @@ func TestHeldQueueRetriesApart(t *testing.T) {
 	b := setup(t)
 	b.declare("q", spec.Standard, limit(2))
 	holder := b.keepOpen(`select leat.publish('q', 'x'::text)`)
-	published := make(chan eventstore.Code, 1)
+	published := make(chan domain.Code, 1)
 	go func() { published <- b.tryPublish("q", "", 1) }()
 	attempts := map[string]bool{}
 	awaitAttempts := func(n int) {
@@ -223,12 +224,12 @@ func TestRefusedDedupID(t *testing.T) {
 	for _, refused := range []struct {
 		actor string
 		ids   []string
-		code  eventstore.Code
+		code  domain.Code
 	}{
-		{"web", []string{"1"}, eventstore.ProducerRefused},
-		{"shop", []string{"1", "2"}, eventstore.BatchTooLarge},
+		{"web", []string{"1"}, domain.ProducerRefused},
+		{"shop", []string{"1", "2"}, domain.BatchTooLarge},
 		{"shop", []string{"0"}, ""},
-		{"shop", []string{"1"}, eventstore.QueueFull},
+		{"shop", []string{"1"}, domain.QueueFull},
 	} {
 		_, err := try(refused.actor, refused.ids...)
 		if refused.code == "" {
@@ -290,15 +291,15 @@ func TestLimitIsChanged(t *testing.T) {
 	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publish("q", make([]commands.Message, 5)...)
 	b.alter(limit(3))
-	require.Equal(t, eventstore.QueueFull, b.tryPublish("q", "", 1))
+	require.Equal(t, domain.QueueFull, b.tryPublish("q", "", 1))
 	b.ack("q", b.receive("q", 2)...)
-	require.Equal(t, eventstore.QueueFull, b.tryPublish("q", "", 1))
+	require.Equal(t, domain.QueueFull, b.tryPublish("q", "", 1))
 
 	exec(t, b.pool, `select leat_core.lose_views()`)
-	waiting := make(chan eventstore.Code)
+	waiting := make(chan domain.Code)
 	go func() { waiting <- b.tryPublish("q", "", 1) }()
 	exec(t, b.pool, `select leat_core.rebuild_views()`)
-	require.Equal(t, eventstore.QueueFull, <-waiting, "the publish waits for the sizes")
+	require.Equal(t, domain.QueueFull, <-waiting, "the publish waits for the sizes")
 	b.ack("q", b.receive("q", 1)...)
 	require.Empty(t, b.tryPublish("q", "", 1))
 	b.verify()
@@ -306,7 +307,7 @@ func TestLimitIsChanged(t *testing.T) {
 	b.alter(limit(0))
 	b.publish("q", make([]commands.Message, 5)...)
 	b.alter(limit(7))
-	require.Equal(t, eventstore.QueueFull, b.tryPublish("q", "", 1))
+	require.Equal(t, domain.QueueFull, b.tryPublish("q", "", 1))
 
 	// If a poll is uncommitted when the queue gets a limit, the size counter misses it until the next recount.
 	b.alter(limit(0))
@@ -362,10 +363,10 @@ func TestProducers(t *testing.T) {
 		require.Empty(t, b.tryPublish(channel, "shop", 1))
 		require.Empty(t, b.tryPublish(channel, "shop/web-1", 1))
 		for _, actor := range []string{"", "shopper", "web-1/shop"} {
-			require.Equal(t, eventstore.ProducerRefused, b.tryPublish(channel, actor, 1), actor)
+			require.Equal(t, domain.ProducerRefused, b.tryPublish(channel, actor, 1), actor)
 		}
 		_, err := b.pool.Exec(ctx, `select leat.publish($1, 'x'::text)`, channel)
-		require.Equal(t, eventstore.ProducerRefused, refusal(t, eventstore.FromPg(err)).Code)
+		require.Equal(t, domain.ProducerRefused, refusal(t, eventstore.FromPg(err)).Code)
 	}
 	b.alter(commands.PolicyPatch{Producers: &[]string{}})
 	require.Empty(t, b.tryPublish("q", "", 1))
@@ -380,7 +381,7 @@ func TestRates(t *testing.T) {
 	require.Empty(t, b.tryPublish("q", "greedy/1", 10_000))
 	_, err := b.Publish(ctx, commands.PublishRequest{Channel: "q", Actor: "greedy/2", Messages: make([]commands.Message, 1)})
 	e := refusal(t, err)
-	require.Equal(t, eventstore.RateExceeded, e.Code)
+	require.Equal(t, domain.RateExceeded, e.Code)
 	require.InDelta(t, 99, e.RetryAfter.Seconds(), 10)
 	require.Empty(t, b.tryPublish("q", "modest", 1))
 	b.alter(commands.PolicyPatch{PublishRate: new(0.0), DeliveryRate: new(50.0)})
@@ -467,11 +468,11 @@ func TestMergedSizeStillCounts(t *testing.T) {
 			select leat_core.settled_position_when_idle()
 		$$`)
 	require.NoError(t, views.MendSizes(ctx))
-	require.Equal(t, eventstore.QueueFull, b.tryPublish("q", "", 1))
+	require.Equal(t, domain.QueueFull, b.tryPublish("q", "", 1))
 
 	exec(t, b.pool, `update leat.queue_sizes set position = since - 1`)
 	b.ack("q", b.receive("q", 1)...)
 	require.NoError(t, views.MendSizes(ctx))
 	require.Empty(t, b.tryPublish("q", "", 1))
-	require.Equal(t, eventstore.QueueFull, b.tryPublish("q", "", 1))
+	require.Equal(t, domain.QueueFull, b.tryPublish("q", "", 1))
 }

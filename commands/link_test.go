@@ -13,11 +13,12 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
 // refused declares a link that must be refused. The caller checks the fields of the error.
-func (b broker) refused(code eventstore.Code, spec spec.LinkSpec) eventstore.Error {
+func (b broker) refused(code domain.Code, spec spec.LinkSpec) domain.Error {
 	b.t.Helper()
 	_, _, err := b.DeclareLink(ctx, "", spec)
 	e := refusal(b.t, err)
@@ -71,7 +72,7 @@ func TestLinks(t *testing.T) {
 	require.Equal(t, link, same)
 	declared.RewriteKey = new("s")
 	_, err = again(declared)
-	require.Equal(t, eventstore.LinkConflict, refusal(t, err).Code)
+	require.Equal(t, domain.LinkConflict, refusal(t, err).Code)
 	require.Equal(t, "rewriteKey", refusal(t, err).Field)
 	declared.RewriteKey, declared.Enabled = nil, new(false)
 	_, err = again(declared)
@@ -86,12 +87,12 @@ func TestLinks(t *testing.T) {
 	_, err = b.AlterLink(ctx, "me", link.ID, commands.LinkPatch{RewriteKey: new("x"), KeepKey: true})
 	require.Equal(t, "rewriteKey", refusal(t, err).Field)
 	_, err = b.AlterLink(ctx, "me", link.ID, commands.LinkPatch{RewriteKey: new(strings.Repeat("x", 256))})
-	require.Equal(t, eventstore.KeyTooLong, refusal(t, err).Code)
+	require.Equal(t, domain.KeyTooLong, refusal(t, err).Code)
 	require.NoError(t, b.DeleteLink(ctx, "me", link.ID))
 	err = b.DeleteLink(ctx, "me", link.ID)
-	require.Equal(t, eventstore.LinkNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.LinkNotFound, refusal(t, err).Code)
 	_, err = b.AlterLink(ctx, "me", link.ID, commands.LinkPatch{})
-	require.Equal(t, eventstore.LinkNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.LinkNotFound, refusal(t, err).Code)
 	fresh, created, err := b.DeclareLink(ctx, "me", declared)
 	require.NoError(t, err)
 	require.True(t, created)
@@ -167,13 +168,13 @@ func TestLinksRefused(t *testing.T) {
 		},
 	} {
 		for _, spec := range specs {
-			require.Equal(t, field, b.refused(eventstore.InvalidField, spec).Field, "%+v", spec)
+			require.Equal(t, field, b.refused(domain.InvalidField, spec).Field, "%+v", spec)
 		}
 	}
-	b.refused(eventstore.KeyTooLong, spec.LinkSpec{Source: "q", Target: "r", RewriteKey: new(strings.Repeat("x", 256))})
-	b.refused(eventstore.KeyTooLong, spec.LinkSpec{Source: "q", Target: "r", Match: topic(strings.Repeat("x", 256))})
-	require.Equal(t, "source", b.refused(eventstore.ChannelNotFound, spec.LinkSpec{Source: "nope", Target: "q"}).Field)
-	require.Equal(t, "target", b.refused(eventstore.ChannelNotFound, spec.LinkSpec{Source: "q", Target: "nope"}).Field)
+	b.refused(domain.KeyTooLong, spec.LinkSpec{Source: "q", Target: "r", RewriteKey: new(strings.Repeat("x", 256))})
+	b.refused(domain.KeyTooLong, spec.LinkSpec{Source: "q", Target: "r", Match: topic(strings.Repeat("x", 256))})
+	require.Equal(t, "source", b.refused(domain.ChannelNotFound, spec.LinkSpec{Source: "nope", Target: "q"}).Field)
+	require.Equal(t, "target", b.refused(domain.ChannelNotFound, spec.LinkSpec{Source: "q", Target: "nope"}).Field)
 	require.Empty(t, b.linkEvents())
 
 	// The database checks what callers of SQL pass.
@@ -207,16 +208,16 @@ func TestLinkCyclesAreRefused(t *testing.T) {
 		b.declare(q, spec.Standard, commands.PolicyPatch{})
 	}
 	b.exchange("e", spec.Fanout)
-	e := b.refused(eventstore.LinkCycle, spec.LinkSpec{Source: "a", Target: "a"})
+	e := b.refused(domain.LinkCycle, spec.LinkSpec{Source: "a", Target: "a"})
 	require.Equal(t, "target", e.Field)
 	require.Contains(t, e.Message, "a -> a")
 	b.link("a", "b", spec.Match{})
-	require.Contains(t, b.refused(eventstore.LinkCycle, spec.LinkSpec{Source: "b", Target: "a"}).Message, "b -> a -> b")
+	require.Contains(t, b.refused(domain.LinkCycle, spec.LinkSpec{Source: "b", Target: "a"}).Message, "b -> a -> b")
 	link, _, err := b.DeclareLink(ctx, "", spec.LinkSpec{Source: "b", Target: "e", Enabled: new(false)})
 	require.NoError(t, err)
 	b.link("e", "c", spec.Match{})
 	spec := spec.LinkSpec{Source: "c", Target: "a", Match: topic("never")}
-	require.Contains(t, b.refused(eventstore.LinkCycle, spec).Message, "c -> a -> b -> e -> c")
+	require.Contains(t, b.refused(domain.LinkCycle, spec).Message, "c -> a -> b -> e -> c")
 	require.NoError(t, b.DeleteLink(ctx, "", link.ID))
 	_, _, err = b.DeclareLink(ctx, "", spec)
 	require.NoError(t, err)
@@ -231,30 +232,30 @@ func TestLinksKeepOrder(t *testing.T) {
 	b.declare("g", spec.FIFO, commands.PolicyPatch{})
 	b.exchange("x", spec.Fanout)
 	b.exchange("y", spec.Fanout)
-	e := b.refused(eventstore.OrderLost, spec.LinkSpec{Source: "s", Target: "f"})
+	e := b.refused(domain.OrderLost, spec.LinkSpec{Source: "s", Target: "f"})
 	require.Equal(t, "target", e.Field)
 	require.Contains(t, e.Message, "s -> f")
 	b.link("f", "g", spec.Match{})
 	b.link("y", "f", spec.Match{})
 	b.link("x", "y", spec.Match{})
-	require.Contains(t, b.refused(eventstore.OrderLost, spec.LinkSpec{Source: "s", Target: "x", Enabled: new(false)}).Message,
+	require.Contains(t, b.refused(domain.OrderLost, spec.LinkSpec{Source: "s", Target: "x", Enabled: new(false)}).Message,
 		"s -> x -> y -> f")
 	b.declare("t", spec.Standard, commands.PolicyPatch{})
 	b.exchange("z", spec.Fanout)
 	b.link("t", "z", spec.Match{})
-	require.Contains(t, b.refused(eventstore.OrderLost, spec.LinkSpec{Source: "z", Target: "x"}).Message, "t -> z -> x -> y -> f")
+	require.Contains(t, b.refused(domain.OrderLost, spec.LinkSpec{Source: "z", Target: "x"}).Message, "t -> z -> x -> y -> f")
 
 	// Dead letters are unordered, so they must not be routed to a FIFO queue.
 	to := func(name string) commands.PolicyPatch { return commands.PolicyPatch{DeadLetterTo: &name} }
 	for target, way := range map[string]string{"f": "(dead letters) f", "x": "(dead letters) x -> y -> f", "g": "(dead letters) g"} {
 		_, err := b.AlterChannel(ctx, "", "s", to(target))
-		require.Equal(t, eventstore.OrderLost, refusal(t, err).Code)
+		require.Equal(t, domain.OrderLost, refusal(t, err).Code)
 		require.Equal(t, "deadLetterTo", refusal(t, err).Field)
 		require.Contains(t, refusal(t, err).Message, way)
 	}
 	b.exchange("dead", spec.Fanout)
 	b.declare("u", spec.FIFO, to("dead"))
-	require.Contains(t, b.refused(eventstore.OrderLost, spec.LinkSpec{Source: "dead", Target: "y"}).Message,
+	require.Contains(t, b.refused(domain.OrderLost, spec.LinkSpec{Source: "dead", Target: "y"}).Message,
 		"u -> (dead letters) dead -> y -> f")
 	b.link("dead", "s", spec.Match{})
 }
@@ -283,7 +284,7 @@ func TestLinkRaces(t *testing.T) {
 	for _, err := range errs {
 		if err != nil {
 			refusals++
-			require.Equal(t, eventstore.LinkCycle, refusal(t, err).Code)
+			require.Equal(t, domain.LinkCycle, refusal(t, err).Code)
 		}
 	}
 	require.Equal(t, 1, refusals)
@@ -320,7 +321,7 @@ func TestLinkChangeHeldOpen_Long(t *testing.T) {
 	var link int
 	require.NoError(t, tx.QueryRow(ctx, `select (d.link).id from leat.declare_link('q', 'r') d`).Scan(&link))
 	start := time.Now()
-	b.refused(eventstore.Busy, spec.LinkSpec{Source: "r", Target: "q"})
+	b.refused(domain.Busy, spec.LinkSpec{Source: "r", Target: "q"})
 	require.Less(t, time.Since(start), timeout)
 	_, err = tx.Exec(ctx, `select leat.alter_link($1, '{"enabled": false}')`, link)
 	require.NoError(t, err)

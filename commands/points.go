@@ -7,7 +7,6 @@ import (
 
 	"leat/commands/internal/points"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
@@ -16,11 +15,11 @@ import (
 // or has no messages to process before From.
 type PointCommit struct {
 	Stream, Point, Actor string
-	From                 eventstore.Offset
-	Last                 eventstore.StreamPosition // last message to commit; a stream epoch of 0 skips the epoch check
-	Lease                eventstore.Lease          // for a group member: the partition lease under which it got the messages
-	Generation           eventstore.Position       // the point's generation (changed by a reset) at delivery; 0 skips the check
-	Reader               domain.Reader             // the subscriber that received the messages; zero skips the check
+	From                 domain.Offset
+	Last                 domain.StreamPosition // last message to commit; a stream epoch of 0 skips the epoch check
+	Lease                domain.Lease          // for a group member: the partition lease under which it got the messages
+	Generation           domain.Position       // the point's generation (changed by a reset) at delivery; 0 skips the check
+	Reader               domain.Reader         // the subscriber that received the messages; zero skips the check
 }
 
 func (c PointCommit) check() error { return points.Check(c.Actor, c.Stream, c.Point) }
@@ -61,12 +60,12 @@ func (b Broker) AlterPoint(ctx context.Context, actor, stream, point string, pat
 // PointFailure is a failed attempt at the next message of a point, or of a partition of a group.
 type PointFailure struct {
 	Stream, Point, Actor string
-	Offset               eventstore.Offset
+	Offset               domain.Offset
 	Reason               string
-	Lease                eventstore.Lease    // for a group member: the partition lease under which it got the message
-	Generation           eventstore.Position // the point's generation (changed by a reset) at delivery; 0 skips the check
-	Reader               domain.Reader       // the subscriber that received the message; zero skips the check
-	ReportID             int64               // idempotency key: repeating the last report counts no further attempt; 0: no key
+	Lease                domain.Lease    // for a group member: the partition lease under which it got the message
+	Generation           domain.Position // the point's generation (changed by a reset) at delivery; 0 skips the check
+	Reader               domain.Reader   // the subscriber that received the message; zero skips the check
+	ReportID             int64           // idempotency key: repeating the last report counts no further attempt; 0: no key
 }
 
 const recordPointFailureSQL = `-- commands.recordPointFailure
@@ -87,7 +86,7 @@ func (b Broker) ReportFailure(ctx context.Context, f PointFailure) (outcome stri
 
 // FailPoint counts a failed attempt to process a replication point's next message, and returns the outcome: retry,
 // stopped or parked. Unlike ReportFailure, it is for callers that are not subscribed to the point.
-func (b Broker) FailPoint(ctx context.Context, actor, stream, point string, offset eventstore.Offset, reason string) (outcome string, err error) {
+func (b Broker) FailPoint(ctx context.Context, actor, stream, point string, offset domain.Offset, reason string) (outcome string, err error) {
 	outcome, _, err = b.ReportFailure(ctx, PointFailure{Stream: stream, Point: point, Actor: actor, Offset: offset, Reason: reason})
 	return outcome, err
 }
@@ -97,7 +96,7 @@ select leat_core.skip_message($1, $2, $3, $4, nullif($5, ''))`
 
 // SkipPoint moves a point past its next message, and resumes it if it has stopped there. The error is point_moved if the
 // offset is not that of the next message. The point's subscriptions end with point_moved.
-func (b Broker) SkipPoint(ctx context.Context, actor, stream, point string, offset eventstore.Offset, reason string) error {
+func (b Broker) SkipPoint(ctx context.Context, actor, stream, point string, offset domain.Offset, reason string) error {
 	if err := points.Check(actor, stream, point); err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -23,19 +24,19 @@ func TestG8BadPolls(t *testing.T) {
 	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	cases := map[string]struct {
 		req   commands.PollRequest
-		code  eventstore.Code
+		code  domain.Code
 		field string
 	}{
-		"no max":        {commands.PollRequest{Queue: "q"}, eventstore.InvalidField, "max"},
-		"max":           {commands.PollRequest{Queue: "q", Max: 1001}, eventstore.InvalidField, "max"},
-		"wait":          {commands.PollRequest{Queue: "q", Max: 1, Wait: 61 * time.Second}, eventstore.InvalidField, "wait"},
-		"negative wait": {commands.PollRequest{Queue: "q", Max: 1, Wait: -1}, eventstore.InvalidField, "wait"},
-		"short lease":   {commands.PollRequest{Queue: "q", Max: 1, Lease: 1}, eventstore.InvalidField, "lease"},
-		"long lease":    {commands.PollRequest{Queue: "q", Max: 1, Lease: 25 * time.Hour}, eventstore.InvalidField, "lease"},
-		"many keys":     {commands.PollRequest{Queue: "q", Max: 1, RoutingKeys: make([]string, 101)}, eventstore.InvalidField, "routingKeys"},
-		"bad key":       {commands.PollRequest{Queue: "q", Max: 1, RoutingKeys: []string{"\x00"}}, eventstore.InvalidField, "routingKeys"},
-		"consumer":      {commands.PollRequest{Queue: "q", Max: 1, Consumer: "\xff"}, eventstore.InvalidField, "consumer"},
-		"no such queue": {commands.PollRequest{Queue: "nope", Max: 1}, eventstore.ChannelNotFound, ""},
+		"no max":        {commands.PollRequest{Queue: "q"}, domain.InvalidField, "max"},
+		"max":           {commands.PollRequest{Queue: "q", Max: 1001}, domain.InvalidField, "max"},
+		"wait":          {commands.PollRequest{Queue: "q", Max: 1, Wait: 61 * time.Second}, domain.InvalidField, "wait"},
+		"negative wait": {commands.PollRequest{Queue: "q", Max: 1, Wait: -1}, domain.InvalidField, "wait"},
+		"short lease":   {commands.PollRequest{Queue: "q", Max: 1, Lease: 1}, domain.InvalidField, "lease"},
+		"long lease":    {commands.PollRequest{Queue: "q", Max: 1, Lease: 25 * time.Hour}, domain.InvalidField, "lease"},
+		"many keys":     {commands.PollRequest{Queue: "q", Max: 1, RoutingKeys: make([]string, 101)}, domain.InvalidField, "routingKeys"},
+		"bad key":       {commands.PollRequest{Queue: "q", Max: 1, RoutingKeys: []string{"\x00"}}, domain.InvalidField, "routingKeys"},
+		"consumer":      {commands.PollRequest{Queue: "q", Max: 1, Consumer: "\xff"}, domain.InvalidField, "consumer"},
+		"no such queue": {commands.PollRequest{Queue: "nope", Max: 1}, domain.ChannelNotFound, ""},
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
@@ -63,7 +64,7 @@ func TestFirstDeliveryIsAttemptOne(t *testing.T) {
 	require.WithinRange(t, d.LeaseUntil, time.Now().Add(59*time.Minute), time.Now().Add(61*time.Minute))
 	require.Equal(t, ids[0], d.Receipt.Message)
 	require.Positive(t, d.Receipt.Delivery)
-	d.PublishedAt, d.LeaseUntil, d.Receipt = time.Time{}, time.Time{}, eventstore.Receipt{}
+	d.PublishedAt, d.LeaseUntil, d.Receipt = time.Time{}, time.Time{}, domain.Receipt{}
 	require.Equal(t, commands.Delivery{
 		MessageID: ids[0], OriginMessageID: ids[0], Channel: "q", PublishedTo: "q", RoutingKey: "k", Payload: []byte("x"),
 		ContentType: commands.JSON, Headers: []byte(`{}`), Priority: 3, Attempt: 1,
@@ -147,9 +148,9 @@ func TestWake(t *testing.T) {
 // The notifier learns of every change that may have made messages ready.
 func TestNotifierHears(t *testing.T) {
 	t.Parallel()
-	announced := make(chan eventstore.ChannelID, 100)
+	announced := make(chan domain.ChannelID, 100)
 	notifier := eventstore.NewNotifier(eventstore.NotifierConfig{})
-	notifier.Subscribe(func(channels ...eventstore.ChannelID) {
+	notifier.Subscribe(func(channels ...domain.ChannelID) {
 		for _, c := range channels {
 			announced <- c
 		}
@@ -211,7 +212,7 @@ func TestPollsShareClaims(t *testing.T) {
 	var (
 		wg   sync.WaitGroup
 		mu   sync.Mutex
-		seen = map[eventstore.MessageID]int{}
+		seen = map[domain.MessageID]int{}
 	)
 	const total = 2000
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -377,7 +378,7 @@ func TestRolledBack(t *testing.T) {
 		require.Equal(t, "on", mode)
 	})
 	_, err := b.Poll(ctx, commands.PollRequest{Queue: "q", Max: 1})
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 
 	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "", "1", "2", "3", "4", "5")

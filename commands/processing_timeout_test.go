@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -88,7 +88,7 @@ func TestProcessingTimeout(t *testing.T) {
 		for len(result.Failed) == 0 {
 			result, _ = extend("late", time.Hour, d)
 		}
-		require.Equal(t, eventstore.LeaseLost, result.Failed[0].Code)
+		require.Equal(t, domain.LeaseLost, result.Failed[0].Code)
 		b.waitStates("late", "delayed:1")
 		require.Equal(t, []string{"message.lease_expired ProcessingTimeout"}, failures("late"))
 	})
@@ -125,7 +125,7 @@ func TestProcessingTimeout(t *testing.T) {
 		require.Equal(t, []string{"hung", "behind", "other"}, payloads(got))
 		c.Pause(true)
 		backdate(got[0])
-		running := func(r eventstore.Receipt) time.Duration {
+		running := func(r domain.Receipt) time.Duration {
 			if r == got[0].Receipt {
 				return 2 * time.Hour
 			}
@@ -146,7 +146,7 @@ func TestProcessingTimeout(t *testing.T) {
 		require.NoError(t, err)
 		require.Zero(t, result.Settled)
 		nothing(t, c)
-		require.Equal(t, []commands.Revocation{{Receipts: []eventstore.Receipt{got[0].Receipt}, TimedOut: true}}, revoked)
+		require.Equal(t, []commands.Revocation{{Receipts: []domain.Receipt{got[0].Receipt}, TimedOut: true}}, revoked)
 	})
 	b.verify()
 }

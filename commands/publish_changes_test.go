@@ -15,6 +15,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -106,7 +107,7 @@ func testPublishMeetsChanges(t *testing.T, declared commands.ChannelSpec) {
 		for !stop.Load() {
 			_, err := b.pool.Exec(ctx, `select leat.publish('q', 'x')`)
 			if err = eventstore.FromPg(err); err != nil {
-				require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+				require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 			}
 		}
 	})

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -26,29 +26,29 @@ func TestG8BadMessages(t *testing.T) {
 	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	cases := map[string]struct {
 		message commands.Message
-		code    eventstore.Code
+		code    domain.Code
 		field   string
 	}{
-		"payload":         {commands.Message{Payload: make([]byte, 1<<20+1)}, eventstore.PayloadTooLarge, "payload"},
-		"long key":        {commands.Message{RoutingKey: strings.Repeat("🔑", 64)}, eventstore.KeyTooLong, "routingKey"},
-		"NUL in key":      {commands.Message{RoutingKey: "a\x00b"}, eventstore.InvalidField, "routingKey"},
-		"key not UTF-8":   {commands.Message{RoutingKey: "a\xff"}, eventstore.InvalidField, "routingKey"},
-		"headers":         {commands.Message{Headers: []byte(`[]`)}, eventstore.InvalidField, "headers"},
-		"large headers":   {commands.Message{Headers: []byte(`{"a":"` + strings.Repeat("x", 32<<10) + `"}`)}, eventstore.HeadersTooLarge, "headers"},
-		"content type":    {commands.Message{ContentType: "a\x00"}, eventstore.InvalidField, "contentType"},
-		"priority -1":     {commands.Message{Priority: -1}, eventstore.InvalidField, "priority"},
-		"priority 10":     {commands.Message{Priority: 10}, eventstore.InvalidField, "priority"},
-		"priority 2^31":   {commands.Message{Priority: 1 << 31}, eventstore.InvalidField, "priority"},
-		"negative delay":  {commands.Message{Delay: -1}, eventstore.InvalidField, "delay"},
-		"long delay":      {commands.Message{Delay: 100_000 * time.Hour}, eventstore.InvalidField, "delay"},
-		"both delays":     {commands.Message{Delay: 1, DeliverAt: time.Now()}, eventstore.InvalidField, "deliverAt"},
-		"1970":            {commands.Message{DeliverAt: time.Unix(0, 0)}, eventstore.InvalidField, "deliverAt"},
-		"9999":            {commands.Message{DeliverAt: time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)}, eventstore.InvalidField, "deliverAt"},
-		"negative ttl":    {commands.Message{TTL: -1}, eventstore.InvalidField, "ttl"},
-		"expired":         {commands.Message{ExpiresAt: time.Now().Add(-time.Second)}, eventstore.InvalidField, "expiresAt"},
-		"expires in 9999": {commands.Message{ExpiresAt: time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)}, eventstore.InvalidField, "expiresAt"},
-		"both ends":       {commands.Message{TTL: 1, ExpiresAt: time.Now().Add(time.Hour)}, eventstore.InvalidField, "expiresAt"},
-		"long dedup id":   {commands.Message{DedupID: strings.Repeat("x", 256)}, eventstore.InvalidField, "dedupId"},
+		"payload":         {commands.Message{Payload: make([]byte, 1<<20+1)}, domain.PayloadTooLarge, "payload"},
+		"long key":        {commands.Message{RoutingKey: strings.Repeat("🔑", 64)}, domain.KeyTooLong, "routingKey"},
+		"NUL in key":      {commands.Message{RoutingKey: "a\x00b"}, domain.InvalidField, "routingKey"},
+		"key not UTF-8":   {commands.Message{RoutingKey: "a\xff"}, domain.InvalidField, "routingKey"},
+		"headers":         {commands.Message{Headers: []byte(`[]`)}, domain.InvalidField, "headers"},
+		"large headers":   {commands.Message{Headers: []byte(`{"a":"` + strings.Repeat("x", 32<<10) + `"}`)}, domain.HeadersTooLarge, "headers"},
+		"content type":    {commands.Message{ContentType: "a\x00"}, domain.InvalidField, "contentType"},
+		"priority -1":     {commands.Message{Priority: -1}, domain.InvalidField, "priority"},
+		"priority 10":     {commands.Message{Priority: 10}, domain.InvalidField, "priority"},
+		"priority 2^31":   {commands.Message{Priority: 1 << 31}, domain.InvalidField, "priority"},
+		"negative delay":  {commands.Message{Delay: -1}, domain.InvalidField, "delay"},
+		"long delay":      {commands.Message{Delay: 100_000 * time.Hour}, domain.InvalidField, "delay"},
+		"both delays":     {commands.Message{Delay: 1, DeliverAt: time.Now()}, domain.InvalidField, "deliverAt"},
+		"1970":            {commands.Message{DeliverAt: time.Unix(0, 0)}, domain.InvalidField, "deliverAt"},
+		"9999":            {commands.Message{DeliverAt: time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)}, domain.InvalidField, "deliverAt"},
+		"negative ttl":    {commands.Message{TTL: -1}, domain.InvalidField, "ttl"},
+		"expired":         {commands.Message{ExpiresAt: time.Now().Add(-time.Second)}, domain.InvalidField, "expiresAt"},
+		"expires in 9999": {commands.Message{ExpiresAt: time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)}, domain.InvalidField, "expiresAt"},
+		"both ends":       {commands.Message{TTL: 1, ExpiresAt: time.Now().Add(time.Hour)}, domain.InvalidField, "expiresAt"},
+		"long dedup id":   {commands.Message{DedupID: strings.Repeat("x", 256)}, domain.InvalidField, "dedupId"},
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
@@ -61,7 +61,7 @@ func TestG8BadMessages(t *testing.T) {
 				require.Equal(t, c.field, e.Field)
 				require.Equal(t, 1, e.Index)
 				require.GreaterOrEqual(t, len(e.Errors), 2)
-				require.Equal(t, *e, func() eventstore.Error { first := e.Errors[0]; first.Errors = e.Errors; return first }())
+				require.Equal(t, *e, func() domain.Error { first := e.Errors[0]; first.Errors = e.Errors; return first }())
 			}
 		})
 	}
@@ -75,17 +75,17 @@ func TestG8BadBatches(t *testing.T) {
 	b.declare("f", spec.FIFO, commands.PolicyPatch{})
 	cases := map[string]struct {
 		req  commands.PublishRequest
-		code eventstore.Code
+		code domain.Code
 	}{
-		"empty":           {commands.PublishRequest{Channel: "q"}, eventstore.BatchEmpty},
-		"10,001":          {commands.PublishRequest{Channel: "q", Messages: make([]commands.Message, 10_001)}, eventstore.BatchTooLarge},
-		"over 16 MiB":     {commands.PublishRequest{Channel: "q", Messages: large(17)}, eventstore.BatchTooLarge},
-		"no such queue":   {commands.PublishRequest{Channel: "nope", Messages: make([]commands.Message, 1)}, eventstore.ChannelNotFound},
-		"bad name":        {commands.PublishRequest{Channel: "a\x00'\"", Messages: make([]commands.Message, 1)}, eventstore.ChannelNotFound},
-		"actor":           {commands.PublishRequest{Channel: "q", Actor: "\x00", Messages: make([]commands.Message, 1)}, eventstore.InvalidField},
-		"priority in f":   {commands.PublishRequest{Channel: "f", Messages: []commands.Message{{Priority: 1}}}, eventstore.InvalidField},
-		"many bad":        {commands.PublishRequest{Channel: "q", Messages: bad(500)}, eventstore.InvalidField},
-		"partial, 10,001": {commands.PublishRequest{Channel: "q", Partial: true, Messages: make([]commands.Message, 10_001)}, eventstore.BatchTooLarge},
+		"empty":           {commands.PublishRequest{Channel: "q"}, domain.BatchEmpty},
+		"10,001":          {commands.PublishRequest{Channel: "q", Messages: make([]commands.Message, 10_001)}, domain.BatchTooLarge},
+		"over 16 MiB":     {commands.PublishRequest{Channel: "q", Messages: large(17)}, domain.BatchTooLarge},
+		"no such queue":   {commands.PublishRequest{Channel: "nope", Messages: make([]commands.Message, 1)}, domain.ChannelNotFound},
+		"bad name":        {commands.PublishRequest{Channel: "a\x00'\"", Messages: make([]commands.Message, 1)}, domain.ChannelNotFound},
+		"actor":           {commands.PublishRequest{Channel: "q", Actor: "\x00", Messages: make([]commands.Message, 1)}, domain.InvalidField},
+		"priority in f":   {commands.PublishRequest{Channel: "f", Messages: []commands.Message{{Priority: 1}}}, domain.InvalidField},
+		"many bad":        {commands.PublishRequest{Channel: "q", Messages: bad(500)}, domain.InvalidField},
+		"partial, 10,001": {commands.PublishRequest{Channel: "q", Partial: true, Messages: make([]commands.Message, 10_001)}, domain.BatchTooLarge},
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
@@ -128,13 +128,13 @@ func TestPublishPartial(t *testing.T) {
 	}})
 	require.NoError(t, err)
 	require.Nil(t, res.Messages[0].Err)
-	require.Equal(t, eventstore.InvalidField, res.Messages[1].Err.Code)
+	require.Equal(t, domain.InvalidField, res.Messages[1].Err.Code)
 	require.Equal(t, 1, res.Messages[1].Err.Index)
 	require.True(t, res.Messages[2].Duplicate)
-	require.Equal(t, eventstore.DedupConflict, res.Messages[3].Err.Code)
+	require.Equal(t, domain.DedupConflict, res.Messages[3].Err.Code)
 	require.Equal(t, res.Messages[2].MessageID, res.Messages[3].MessageID)
 	require.Nil(t, res.Messages[4].Err)
-	require.Equal(t, eventstore.Position(res.Messages[4].MessageID), res.Position)
+	require.Equal(t, domain.Position(res.Messages[4].MessageID), res.Position)
 	require.Equal(t, []string{"first", "a", "b"}, payloads(b.receive("q", 3)))
 	b.verify()
 }
@@ -147,7 +147,7 @@ func TestPublishPartialAllBad(t *testing.T) {
 	res, err := b.Publish(ctx, commands.PublishRequest{Channel: "q", Partial: true, Messages: bad(3)})
 	require.NoError(t, err)
 	for _, m := range res.Messages {
-		require.Equal(t, eventstore.InvalidField, m.Err.Code)
+		require.Equal(t, domain.InvalidField, m.Err.Code)
 	}
 }
 
@@ -175,7 +175,7 @@ func TestDedupTellsFieldsApart(t *testing.T) {
 			again.DedupID = same[i].DedupID
 			res, err := b.Publish(ctx, commands.PublishRequest{Channel: "q", Messages: []commands.Message{again}})
 			if i != j {
-				require.Equal(t, eventstore.DedupConflict, refusal(t, err).Code, "%d and %d", i, j)
+				require.Equal(t, domain.DedupConflict, refusal(t, err).Code, "%d and %d", i, j)
 				continue
 			}
 			require.NoError(t, err)
@@ -194,7 +194,7 @@ func TestConcurrentDuplicatesGetOneID(t *testing.T) {
 	var (
 		wg    sync.WaitGroup
 		mu    sync.Mutex
-		ids   = map[eventstore.MessageID]bool{}
+		ids   = map[domain.MessageID]bool{}
 		fresh int
 	)
 	for range 30 {
@@ -222,7 +222,7 @@ func TestConcurrentDuplicatesGetOneID(t *testing.T) {
 		{Payload: []byte("new")}, {Payload: []byte("y"), DedupID: "d"},
 	}})
 	e := refusal(t, err)
-	require.Equal(t, eventstore.DedupConflict, e.Code)
+	require.Equal(t, domain.DedupConflict, e.Code)
 	require.Equal(t, 1, e.Index)
 	for id := range ids {
 		require.Contains(t, e.Message, id.String())
@@ -343,7 +343,7 @@ func TestDedupOutlivesBusyRepeat(t *testing.T) {
 	_, err = b.PublishTx(ctx, tx, commands.PublishRequest{Channel: "f", Messages: []commands.Message{{RoutingKey: "k"}}})
 	require.NoError(t, err)
 	_, err = failFast.Publish(ctx, req)
-	require.Equal(t, eventstore.Busy, refusal(t, err).Code)
+	require.Equal(t, domain.Busy, refusal(t, err).Code)
 	require.NoError(t, tx.Rollback(ctx))
 
 	again, err := b.Publish(ctx, req)
@@ -396,13 +396,13 @@ func TestPublishGivesUpOnHeldKey(t *testing.T) {
 
 	_, err = failFast.Publish(ctx, req)
 	e := refusal(t, err)
-	require.Equal(t, eventstore.Busy, e.Code)
+	require.Equal(t, domain.Busy, e.Code)
 	require.Positive(t, e.RetryAfter)
 	req.Partial = true
 	res, err := failFast.Publish(ctx, req)
 	require.NoError(t, err)
 	require.Nil(t, res.Messages[0].Err)
-	require.Equal(t, eventstore.Busy, res.Messages[1].Err.Code)
+	require.Equal(t, domain.Busy, res.Messages[1].Err.Code)
 
 	short, cancel := context.WithTimeout(ctx, 30*time.Millisecond)
 	defer cancel()
@@ -444,9 +444,9 @@ func TestPublishToRedeclaredQueue(t *testing.T) {
 	other.publishTexts("q", "", "x")
 	require.NoError(t, b.DeleteChannel(ctx, "test", "q", true))
 	_, err := other.Publish(ctx, commands.PublishRequest{Channel: "q", Messages: []commands.Message{{}}})
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 	_, err = other.Poll(ctx, commands.PollRequest{Queue: "q", Max: 1})
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 
 	b.declare("q", spec.FIFO, commands.PolicyPatch{})
 	other.publishTexts("q", "k", "1", "2")

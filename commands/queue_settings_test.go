@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -154,6 +154,6 @@ func TestDropOldest(t *testing.T) {
 	b.verify()
 
 	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "f", Mode: spec.FIFO, Policy: policy})
-	require.Equal(t, eventstore.InvalidField, refusal(t, err).Code)
+	require.Equal(t, domain.InvalidField, refusal(t, err).Code)
 	require.Equal(t, "limit.overflow", refusal(t, err).Field)
 }

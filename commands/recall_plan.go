@@ -9,23 +9,24 @@ import (
 
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // recallPlan is the result of leat_core.plan_recall, and what other recalls have queued since. It is empty for a plain
 // republish.
 type recallPlan struct {
-	ahead       []plannedMessage                                // the selected messages that no page has passed yet, in order
-	queuedSince map[eventstore.MessageID][]eventstore.ChannelID // the queues of other recalls' copies, by first run
-	seen        eventstore.Position                             // no recall has made a copy up to here that the plan lacks
+	ahead       []plannedMessage                        // the selected messages that no page has passed yet, in order
+	queuedSince map[domain.MessageID][]domain.ChannelID // the queues of other recalls' copies, by first run
+	seen        domain.Position                         // no recall has made a copy up to here that the plan lacks
 }
 
 // plannedMessage is a row of leat_core.plan_recall. Its exported fields are what leat_core.republish needs of it.
 type plannedMessage struct {
 	place    int64
-	id       eventstore.MessageID
-	FirstRun eventstore.MessageID   `json:"firstRun"`
-	Verdict  string                 `json:"verdict,omitempty"`
-	WaitsIn  []eventstore.ChannelID `json:"waitsIn,omitempty"`
+	id       domain.MessageID
+	FirstRun domain.MessageID   `json:"firstRun"`
+	Verdict  string             `json:"verdict,omitempty"`
+	WaitsIn  []domain.ChannelID `json:"waitsIn,omitempty"`
 }
 
 // recallHorizonSQL waits for the page that another recall is publishing, so that the next statement sees its copies.
@@ -45,7 +46,7 @@ func (r *republisher) planRecall(ctx context.Context) error {
 		return nil
 	}
 	pool := r.broker.env.Pool
-	r.plan.queuedSince = map[eventstore.MessageID][]eventstore.ChannelID{}
+	r.plan.queuedSince = map[domain.MessageID][]domain.ChannelID{}
 	if err := stmt.QueryRow(ctx, pool, recallHorizonSQL, nil, &r.plan.seen); err != nil {
 		return err
 	}
@@ -62,11 +63,11 @@ func (r *republisher) planRecall(ctx context.Context) error {
 
 // page returns the plan of the next messages by their IDs, and the length of a page that copies at most size of them.
 // Messages that are left out do not count, so that a recall at a low rate passes them quickly.
-func (p *recallPlan) page(state *republishState, size int) (planned map[eventstore.MessageID]plannedMessage, length int) {
+func (p *recallPlan) page(state *republishState, size int) (planned map[domain.MessageID]plannedMessage, length int) {
 	for len(p.ahead) > 0 && cmp.Or(cmp.Compare(p.ahead[0].place, state.next), cmp.Compare(p.ahead[0].id, state.afterID)) <= 0 {
 		p.ahead = p.ahead[1:]
 	}
-	planned = map[eventstore.MessageID]plannedMessage{}
+	planned = map[domain.MessageID]plannedMessage{}
 	for i := 0; i < min(size, len(p.ahead)); i++ {
 		m := p.ahead[i]
 		if size < republishPageSize && m.Verdict != "" && (m.Verdict != "recalled" || state.SkipRecalled) {
@@ -79,7 +80,7 @@ func (p *recallPlan) page(state *republishState, size int) (planned map[eventsto
 }
 
 // learn adds what a page has found out about other recalls.
-func (p *recallPlan) learn(seen eventstore.Position, queued map[eventstore.MessageID][]eventstore.ChannelID) {
+func (p *recallPlan) learn(seen domain.Position, queued map[domain.MessageID][]domain.ChannelID) {
 	p.seen = seen
 	for firstRun, queues := range queued {
 		p.queuedSince[firstRun] = append(p.queuedSince[firstRun], queues...)

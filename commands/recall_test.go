@@ -15,6 +15,7 @@ import (
 	"leat/api"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -32,9 +33,9 @@ func (b broker) ackBills(actors ...string) (deliveries []commands.Delivery) {
 }
 
 // selected returns the messages of a dry run.
-func (b broker) selected(req commands.RepublishRequest) (all []eventstore.MessageID) {
+func (b broker) selected(req commands.RepublishRequest) (all []domain.MessageID) {
 	b.t.Helper()
-	req.DryRun, req.Selected = true, func(ids []eventstore.MessageID, _ []commands.SelectedMessage) error {
+	req.DryRun, req.Selected = true, func(ids []domain.MessageID, _ []commands.SelectedMessage) error {
 		all = append(all, ids...)
 		return nil
 	}
@@ -55,7 +56,7 @@ func TestRecallSelects(t *testing.T) {
 	dbtest.Age(t, b.pool, 3)
 	var before time.Time
 	require.NoError(t, b.pool.QueryRow(ctx, `select clock_timestamp()`).Scan(&before))
-	var ids []eventstore.MessageID
+	var ids []domain.MessageID
 	for _, d := range b.ackBills("v42@a", "v41@a", "team/v42@b", "v42@a", "v4%_", "team/v41@a", "v42@a") {
 		ids = append(ids, d.MessageID)
 	}
@@ -74,12 +75,12 @@ func TestRecallSelects(t *testing.T) {
 		{commands.RepublishRequest{AckedBy: "team"}, []int{2, 5}},
 		{commands.RepublishRequest{AckedBy: "v42"}, nil},
 		{commands.RepublishRequest{AckedBy: "v4%_"}, []int{4}},
-		{commands.RepublishRequest{IDs: []eventstore.MessageID{ids[5], ids[0], ids[5]}}, []int{0, 5}},
+		{commands.RepublishRequest{IDs: []domain.MessageID{ids[5], ids[0], ids[5]}}, []int{0, 5}},
 		{commands.RepublishRequest{IDs: ids, Pattern: odd}, []int{1, 4, 6}},
 		{commands.RepublishRequest{IDs: ids, Since: before}, nil},
 		{commands.RepublishRequest{IDs: ids[:0]}, nil},
 	} {
-		var want []eventstore.MessageID
+		var want []domain.MessageID
 		for _, i := range c.want {
 			want = append(want, ids[i])
 		}
@@ -87,11 +88,11 @@ func TestRecallSelects(t *testing.T) {
 		require.Equal(t, want, b.selected(c.req), "%+v", c.req)
 	}
 	for _, req := range []commands.RepublishRequest{
-		{Source: "bills", IDs: origins[:1]}, {Source: "bills", IDs: []eventstore.MessageID{ids[0], 1<<63 - 1}}, {Source: "shop", AckedBy: "*"},
+		{Source: "bills", IDs: origins[:1]}, {Source: "bills", IDs: []domain.MessageID{ids[0], 1<<63 - 1}}, {Source: "shop", AckedBy: "*"},
 	} {
 		req.Target = "to"
 		_, err := b.Republish(ctx, req)
-		require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.InvalidField}, "%+v", req)
+		require.ErrorIs(t, err, &domain.Error{Code: domain.InvalidField}, "%+v", req)
 	}
 
 	// An interrupted recall goes on with the same selection, and an erased message stays erased.
@@ -111,7 +112,7 @@ func TestRecallSelects(t *testing.T) {
 	done, err := b.ResumeRepublish(ctx, commands.ResumeRequest{ID: first.ID})
 	require.NoError(t, err)
 	require.Equal(t, [2]int64{2, 1}, [2]int64{done.Messages, done.Gone})
-	require.Equal(t, []eventstore.MessageID{ids[0], ids[2]}, b.origins())
+	require.Equal(t, []domain.MessageID{ids[0], ids[2]}, b.origins())
 	b.verify()
 }
 
@@ -126,7 +127,7 @@ func TestRecallRunsAnOriginOnce(t *testing.T) {
 	b.publish("shop", inTurns(1, 1)...)
 	b.republish(commands.RepublishRequest{Source: "shop", Target: "shop"})
 	last := b.ackBills("v42", "v42")[1].MessageID
-	require.Equal(t, []eventstore.MessageID{last}, b.selected(commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "v42", Again: true}))
+	require.Equal(t, []domain.MessageID{last}, b.selected(commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "v42", Again: true}))
 }
 
 // Recalls that run at the same time, or are resumed later, queue each message once.
@@ -178,7 +179,7 @@ func TestRecallWaitsForRoom(t *testing.T) {
 	b.ack("bills", b.receive("bills", 6)...)
 	b.link("bills", "small", spec.Match{})
 	r, err := b.Republish(ctx, commands.RepublishRequest{Source: "bills", Target: "bills", Again: true, Wait: 100 * time.Millisecond})
-	require.Equal(t, eventstore.QueueFull, refusal(t, err).Code)
+	require.Equal(t, domain.QueueFull, refusal(t, err).Code)
 	require.NotContains(t, err.Error(), "small", "the user may have no right on it")
 	b.publishTexts("small", "", "7")
 	require.Equal(t, "ready:5", b.states("small"))
@@ -214,7 +215,7 @@ func TestRecallThatFits(t *testing.T) {
 		if _, err := b.Republish(ctx, req); c.full == "" {
 			require.NoError(t, err, "%+v", c)
 		} else {
-			require.Equal(t, eventstore.QueueFull, refusal(t, err).Code)
+			require.Equal(t, domain.QueueFull, refusal(t, err).Code)
 		}
 		require.Equal(t, fmt.Sprint("ready:", c.copies), b.states(queue))
 	}
@@ -238,7 +239,7 @@ func TestRecallFitsOnlyWhileThereIsRoom(t *testing.T) {
 			}
 		},
 	})
-	require.Equal(t, eventstore.QueueFull, refusal(t, err).Code)
+	require.Equal(t, domain.QueueFull, refusal(t, err).Code)
 	require.Equal(t, "ready:97", b.states("small"), "the recall takes none of the last free places")
 
 	b.ack("small", b.receive("small", 2)...)
@@ -317,7 +318,7 @@ func TestRecallWaitsForARebuild_Long(t *testing.T) {
 				require.NoError(t, err)
 				require.Equal(t, [3]any{int64(4), int64(8), "wait"}, [3]any{r.Messages, r.Waiting, full})
 			} else {
-				require.Equal(t, eventstore.QueueFull, refusal(t, err).Code)
+				require.Equal(t, domain.QueueFull, refusal(t, err).Code)
 				require.Equal(t, "ready:9", b.states("bills"))
 			}
 		})
@@ -391,7 +392,7 @@ func TestRecallAcrossAGap(t *testing.T) {
 	t.Parallel()
 	b := serve(t, dbtest.NewYoung(t), commands.Config{})
 	b.declare("bills", spec.Standard, commands.PolicyPatch{})
-	var ids []eventstore.MessageID
+	var ids []domain.MessageID
 	for range 3 {
 		ids = append(ids, b.publish("bills", inTurns(1, 1)...)...)
 		b.ackBills("v42")
@@ -405,7 +406,7 @@ func TestRecallAcrossAGap(t *testing.T) {
 	all := preview(commands.RepublishRequest{AckedBy: "v42"})
 	require.EqualValues(t, 2, all.Messages)
 	require.NotZero(t, all.GoneUntil)
-	for _, req := range []commands.RepublishRequest{{Since: all.GoneUntil}, {To: eventstore.Position(ids[0]) + 10}} {
+	for _, req := range []commands.RepublishRequest{{Since: all.GoneUntil}, {To: domain.Position(ids[0]) + 10}} {
 		req.AckedBy = "v42"
 		r := preview(req)
 		require.EqualValues(t, 1, r.Messages)
@@ -414,7 +415,7 @@ func TestRecallAcrossAGap(t *testing.T) {
 	listed := preview(commands.RepublishRequest{IDs: ids})
 	require.Equal(t, [2]int64{2, 1}, [2]int64{listed.Messages, listed.Gone})
 	_, err := b.Republish(ctx, whole("bills", "bills"))
-	require.Equal(t, eventstore.EventsGone, refusal(t, err).Code)
+	require.Equal(t, domain.EventsGone, refusal(t, err).Code)
 }
 
 // Only a recall marks a message. The mark stays with the copy wherever it fails, and a later recall replaces it.
@@ -438,7 +439,7 @@ func TestRecallMarks(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, first.ID.String(), api.RecallOf(b.receive("graves", 1)[0].Headers))
 
-	recall(commands.RepublishRequest{IDs: []eventstore.MessageID{d.MessageID}})
+	recall(commands.RepublishRequest{IDs: []domain.MessageID{d.MessageID}})
 	require.JSONEq(t, `{"own": 1}`, string(b.ackBills("v43")[0].Headers))
 
 	second := recall(commands.RepublishRequest{Again: true})

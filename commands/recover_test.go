@@ -12,12 +12,13 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
 
 // makeDead publishes messages under a key and makes dead letters of them.
-func (b broker) makeDead(queue, key string, payloads ...string) []eventstore.MessageID {
+func (b broker) makeDead(queue, key string, payloads ...string) []domain.MessageID {
 	b.t.Helper()
 	messages := make([]commands.Message, len(payloads))
 	for i, p := range payloads {
@@ -42,7 +43,7 @@ func (b broker) withoutCircuit() {
 	require.NoError(b.t, err)
 }
 
-func byID(ids ...eventstore.MessageID) commands.RecoverRequest {
+func byID(ids ...domain.MessageID) commands.RecoverRequest {
 	return commands.RecoverRequest{DeadLetters: commands.DeadLetters{Queue: "q", Actor: "operator", IDs: ids}}
 }
 
@@ -62,8 +63,8 @@ func (b broker) recover(req commands.RecoverRequest) commands.DeadLettersResult 
 }
 
 // failures returns the error code of each dead letter that the command left in place.
-func failures(r commands.DeadLettersResult) map[eventstore.MessageID]eventstore.Code {
-	codes := map[eventstore.MessageID]eventstore.Code{}
+func failures(r commands.DeadLettersResult) map[domain.MessageID]domain.Code {
+	codes := map[domain.MessageID]domain.Code{}
 	for _, f := range r.Failed {
 		codes[f.ID] = f.Code
 	}
@@ -94,8 +95,8 @@ func TestRecoverByID(t *testing.T) {
 
 		res := b.recover(byID(dead[1], dead[1], ready, elsewhere, 1<<40))
 		require.EqualValues(t, 1, res.Done)
-		require.Equal(t, map[eventstore.MessageID]eventstore.Code{
-			ready: eventstore.MessageNotDead, elsewhere: eventstore.MessageNotFound, 1 << 40: eventstore.MessageNotFound,
+		require.Equal(t, map[domain.MessageID]domain.Code{
+			ready: domain.MessageNotDead, elsewhere: domain.MessageNotFound, 1 << 40: domain.MessageNotFound,
 		}, failures(res))
 		require.Equal(t, "dead:4 ready:2", b.states("q"))
 		require.Equal(t, "dead:1", b.states("other"))
@@ -103,11 +104,11 @@ func TestRecoverByID(t *testing.T) {
 		// After the first recovery, the message is no dead letter any more.
 		again := b.recover(byID(dead[1], dead[3]))
 		require.EqualValues(t, 1, again.Done)
-		require.Equal(t, map[eventstore.MessageID]eventstore.Code{dead[1]: eventstore.MessageNotDead}, failures(again))
+		require.Equal(t, map[domain.MessageID]domain.Code{dead[1]: domain.MessageNotDead}, failures(again))
 
 		got := b.receive("q", 3)
 		require.Equal(t, []string{"2", "4", "6"}, payloads(got))
-		require.Equal(t, []eventstore.MessageID{dead[1], dead[3], ready}, ids(got))
+		require.Equal(t, []domain.MessageID{dead[1], dead[3], ready}, ids(got))
 		require.Equal(t, 1, got[0].Attempt)
 		b.ack("q", got...)
 		require.EqualValues(t, 3, b.recover(everything()).Done)
@@ -116,8 +117,8 @@ func TestRecoverByID(t *testing.T) {
 	})
 }
 
-func ids(deliveries []commands.Delivery) []eventstore.MessageID {
-	out := make([]eventstore.MessageID, len(deliveries))
+func ids(deliveries []commands.Delivery) []domain.MessageID {
+	out := make([]domain.MessageID, len(deliveries))
 	for i, d := range deliveries {
 		out[i] = d.Receipt.Message
 	}
@@ -155,11 +156,11 @@ func (b broker) kill(queue string) {
 }
 
 // dead lists the dead letters of q.
-func (b broker) dead() []eventstore.MessageID {
+func (b broker) dead() []domain.MessageID {
 	b.t.Helper()
 	rows, err := b.pool.Query(ctx, `select message_id from leat.dead_letters where queue = 'q' order by 1`)
 	require.NoError(b.t, err)
-	list, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.MessageID])
+	list, err := pgx.CollectRows(rows, pgx.RowTo[domain.MessageID])
 	require.NoError(b.t, err)
 	return list
 }
@@ -233,7 +234,7 @@ func TestRecoverByFilter(t *testing.T) {
 			require.Zero(t, res.Remaining, "%+v", f)
 		}
 		require.EqualValues(t, 2, b.recover(chosen(commands.DeadLettersFilter{FromID: a[1], ToID: a[2]})).Done)
-		require.Equal(t, []eventstore.MessageID{a[0], bb[0], bb[1]}, b.dead())
+		require.Equal(t, []domain.MessageID{a[0], bb[0], bb[1]}, b.dead())
 		require.EqualValues(t, 1, b.recover(chosen(commands.DeadLettersFilter{RoutingKey: key("a"), Reason: eventstore.Rejected})).Done)
 		require.EqualValues(t, 2, b.recover(chosen(commands.DeadLettersFilter{DiedAfter: time.Now().Add(-time.Hour), DiedBefore: time.Now().Add(time.Hour)})).Done)
 		require.Equal(t, "ready:5", b.states("q"))
@@ -357,7 +358,7 @@ func TestRecoverCopyOfMany(t *testing.T) {
 	failed := b.recover(req).Failed
 	require.Len(t, failed, 110)
 	for _, f := range failed {
-		require.Equal(t, eventstore.MessageNotDead, f.Code)
+		require.Equal(t, domain.MessageNotDead, f.Code)
 	}
 }
 
@@ -478,15 +479,15 @@ func TestRecoverFromSQL(t *testing.T) {
 		`select leat.recover('q', '{}')`, `select leat.recover('q', '{1}', ttl => '-1 s')`,
 		`select leat.recover_all('q', reason => 'boredom')`, `select leat.recover_all('q', ttl => '0')`,
 	} {
-		refusedSQL(t, b, eventstore.InvalidField, wrong)
+		refusedSQL(t, b, domain.InvalidField, wrong)
 	}
 	b.verify()
 }
 
-func refusedSQL(t *testing.T, b broker, code eventstore.Code, sql string) {
+func refusedSQL(t *testing.T, b broker, code domain.Code, sql string) {
 	t.Helper()
 	_, err := b.pool.Exec(ctx, sql)
-	var e *eventstore.Error
+	var e *domain.Error
 	require.ErrorAs(t, eventstore.FromPg(err), &e, sql)
 	require.Equal(t, code, e.Code, sql)
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -27,8 +27,8 @@ func TestRedrive(t *testing.T) {
 				req := byID(dead[3], dead[5])
 				req.To = "to"
 				require.EqualValues(t, 2, b.recover(req).Done)
-				require.Equal(t, map[eventstore.MessageID]eventstore.Code{
-					dead[3]: eventstore.MessageNotDead, dead[5]: eventstore.MessageNotDead,
+				require.Equal(t, map[domain.MessageID]domain.Code{
+					dead[3]: domain.MessageNotDead, dead[5]: domain.MessageNotDead,
 				}, failures(b.recover(req)))
 				b.verify()
 
@@ -57,8 +57,8 @@ func TestRedriveIntoNowhere(t *testing.T) {
 	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: spec.Exchange, Type: spec.Fanout})
 	require.NoError(t, err)
 	dead := b.makeDead("q", "k", "1")
-	for to, code := range map[string]eventstore.Code{
-		"nowhere": eventstore.ChannelNotFound, "q": eventstore.InvalidField, "..": eventstore.InvalidField,
+	for to, code := range map[string]domain.Code{
+		"nowhere": domain.ChannelNotFound, "q": domain.InvalidField, "..": domain.InvalidField,
 	} {
 		req := everything()
 		req.To = to
@@ -67,7 +67,7 @@ func TestRedriveIntoNowhere(t *testing.T) {
 	}
 	req := byID(dead...)
 	req.To = "x"
-	require.Equal(t, map[eventstore.MessageID]eventstore.Code{dead[0]: eventstore.Unroutable}, failures(b.recover(req)))
+	require.Equal(t, map[domain.MessageID]domain.Code{dead[0]: domain.Unroutable}, failures(b.recover(req)))
 	all := everything()
 	all.To = "x"
 	res := b.recover(all)
@@ -88,12 +88,12 @@ func TestRedriveFromSQL(t *testing.T) {
 	require.Equal(t, []string{"(2,0,0)"}, texts(t, b.pool, `select r::text from leat.recover_all('q', target => 'to', reason => 'rejected') r`))
 	require.Empty(t, b.states("q"))
 	require.Equal(t, []string{"2", "1", "3"}, payloads(b.receive("to", 3)))
-	for sql, code := range map[string]eventstore.Code{
-		`select leat.recover('q', '{}', target => 'to')`:                    eventstore.InvalidField,
-		`select leat.recover('q', '{1}', target => 'q')`:                    eventstore.InvalidField,
-		`select leat.recover('q', '{1}', target => '')`:                     eventstore.ChannelNotFound,
-		`select leat.recover_all('q', target => 'no')`:                      eventstore.ChannelNotFound,
-		`select leat.recover_all('q', target => 'to', reason => 'boredom')`: eventstore.InvalidField,
+	for sql, code := range map[string]domain.Code{
+		`select leat.recover('q', '{}', target => 'to')`:                    domain.InvalidField,
+		`select leat.recover('q', '{1}', target => 'q')`:                    domain.InvalidField,
+		`select leat.recover('q', '{1}', target => '')`:                     domain.ChannelNotFound,
+		`select leat.recover_all('q', target => 'no')`:                      domain.ChannelNotFound,
+		`select leat.recover_all('q', target => 'to', reason => 'boredom')`: domain.InvalidField,
 	} {
 		refusedSQL(t, b, code, sql)
 	}
@@ -140,7 +140,7 @@ func TestDeadLettersOfWhatIsAboutToBeDeleted(t *testing.T) {
 	nacked := make(chan error, 1)
 	go func() {
 		res, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("f", got...), Action: commands.DeadLetterAction})
-		if errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound}) {
+		if errors.Is(err, &domain.Error{Code: domain.ChannelNotFound}) {
 			err = nil // a blocked nack starts again every 500 ms, and the deletion has committed between two attempts
 		} else if err == nil && len(res.Failed) != 1 {
 			err = fmt.Errorf("settled %d", res.Settled)

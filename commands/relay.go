@@ -13,6 +13,7 @@ import (
 	"leat/commands/internal/batch"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -93,7 +94,7 @@ func (r *Relayer) moveRows(ctx context.Context, t relayTask) {
 
 // isRowError reports whether a step failed because of one of its rows.
 func isRowError(err error) bool {
-	return batch.Separable(err) && !errors.Is(err, &eventstore.Error{Code: eventstore.Busy})
+	return batch.Separable(err) && !errors.Is(err, &domain.Error{Code: domain.Busy})
 }
 
 // rejectedRowError says why the channel has rejected a row. leat_core.relay_step stores it under the relay's lock, because a

@@ -16,6 +16,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -106,10 +107,10 @@ func TestRelay(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, created)
 	_, err = b.DeclareRelay(ctx, "test", commands.RelaySpec{Name: "r", Table: "watermill_or-ders", Channel: "q"})
-	require.Equal(t, eventstore.RelayConflict, refusal(t, err).Code)
+	require.Equal(t, domain.RelayConflict, refusal(t, err).Code)
 	require.NoError(t, b.DeleteRelay(ctx, "test", "r"))
-	require.Equal(t, eventstore.RelayNotFound, refusal(t, b.DeleteRelay(ctx, "test", "r")).Code)
-	require.Equal(t, eventstore.RelayNotFound, refusal(t, b.SkipRelay(ctx, "test", "r", 1)).Code)
+	require.Equal(t, domain.RelayNotFound, refusal(t, b.DeleteRelay(ctx, "test", "r")).Code)
+	require.Equal(t, domain.RelayNotFound, refusal(t, b.SkipRelay(ctx, "test", "r", 1)).Code)
 }
 
 func TestRelayStepStoresARejection(t *testing.T) {
@@ -329,7 +330,7 @@ func TestRelayBeginnings(t *testing.T) {
 
 	open := begin(t, b.pool, row("t", 6))
 	_, err := b.DeclareRelay(ctx, "test", commands.RelaySpec{Name: "busy", Table: "watermill_t", Channel: "q"})
-	require.Equal(t, eventstore.Busy, refusal(t, err).Code)
+	require.Equal(t, domain.Busy, refusal(t, err).Code)
 	require.NoError(t, open.Rollback(ctx))
 }
 

@@ -17,6 +17,7 @@ import (
 	"leat/commands/internal/publish"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/priority"
 )
 
@@ -27,17 +28,17 @@ type RepublishRequest struct {
 	Target string // may be the source
 	Actor  string // for the log; "" when not known
 
-	From, To             eventstore.Position // positions of the messages' events, both inclusive; 0: unbounded
-	FromOffset, ToOffset *eventstore.Offset  // stream offsets, both inclusive
-	Since, Until         time.Time           // Since is inclusive, Until is exclusive
-	Pattern              eventstore.Pattern  // routing key pattern
-	Rate                 int                 // messages per second; 0: no limit
+	From, To             domain.Position    // positions of the messages' events, both inclusive; 0: unbounded
+	FromOffset, ToOffset *domain.Offset     // stream offsets, both inclusive
+	Since, Until         time.Time          // Since is inclusive, Until is exclusive
+	Pattern              eventstore.Pattern // routing key pattern
+	Rate                 int                // messages per second; 0: no limit
 
 	// AckedBy selects the messages of a queue that were acked by this user or client, where * is any text. Positions and
 	// times are then those of the acks.
 	AckedBy string
-	IDs     []eventstore.MessageID // up to 50,000 messages of the source; nil does not limit the range, and an empty list selects none
-	Again   bool                   // mark the copies with the header leat-recall, so that inboxes process them again
+	IDs     []domain.MessageID // up to 50,000 messages of the source; nil does not limit the range, and an empty list selects none
+	Again   bool               // mark the copies with the header leat-recall, so that inboxes process them again
 
 	SkipLinks    bool // keep the copies in the target, so that they follow none of its links
 	SkipRecalled bool // leave out the messages that an earlier recall with Again has run again in the target
@@ -45,7 +46,7 @@ type RepublishRequest struct {
 	DryRun bool // count messages, and write nothing
 	// Selected gets each page of a dry run: the ids of all its messages, and a description of those that are among the first
 	// Describe messages of the dry run. An error ends the dry run. Default: none.
-	Selected func(ids []eventstore.MessageID, described []SelectedMessage) error
+	Selected func(ids []domain.MessageID, described []SelectedMessage) error
 	Describe int
 	// Reached gets, at the end of a dry run, the channels that would get copies, by name. Default: none.
 	Reached func(map[string]RepublishDestination)
@@ -59,7 +60,7 @@ type RepublishRequest struct {
 
 // SelectedMessage is a message that a dry run would republish.
 type SelectedMessage struct {
-	ID         eventstore.MessageID
+	ID         domain.MessageID
 	RoutingKey string
 	AckedBy    string     // only if the request has AckedBy
 	AckedAt    *time.Time // likewise
@@ -78,7 +79,7 @@ type RepublishDestination struct {
 
 // ResumeRequest continues a republish that has not finished.
 type ResumeRequest struct {
-	ID       eventstore.Position
+	ID       domain.Position
 	Actor    string
 	Progress func(eventstore.Republish) // called with the state at the start, after each transaction, and while it waits
 }
@@ -86,11 +87,11 @@ type ResumeRequest struct {
 // republishState extends eventstore.Republish with fields that only the commands need.
 type republishState struct {
 	eventstore.Republish
-	generation  int                 // incremented by each resume; a caller with an older number is refused
-	endPosition eventstore.Position // where the range ends; 0 for a stream, whose offsets have no gaps
+	generation  int             // incremented by each resume; a caller with an older number is refused
+	endPosition domain.Position // where the range ends; 0 for a stream, whose offsets have no gaps
 	isRecall    bool
 	next        int64 // the cursor, as in leat.republishes
-	afterID     eventstore.MessageID
+	afterID     domain.MessageID
 	rowText     string // row of leat.republishes, as text
 }
 
@@ -218,7 +219,7 @@ func (b Broker) ResumeRepublish(ctx context.Context, req ResumeRequest) (eventst
 	r := republisher{broker: b, actor: req.Actor, onProgress: req.Progress}
 	err = stmt.QueryRow(ctx, b.env.Pool, resumeRepublishSQL, []any{req.ID, req.Actor}, append(r.state.scanTargets(), &r.ids)...)
 	if err != nil {
-		return eventstore.Republish{}, orNotFound(err, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %d.", req.ID))
+		return eventstore.Republish{}, orNotFound(err, domain.NewError(domain.RepublishNotFound, "There is no republish %d.", req.ID))
 	}
 	if err = r.planRecall(ctx); err == nil {
 		err = r.run(ctx)
@@ -243,7 +244,7 @@ func (req *RepublishRequest) check() error {
 			f.Invalid(-1, field, "must not be negative")
 		}
 	}
-	for field, n := range map[string]*eventstore.Offset{"fromOffset": req.FromOffset, "toOffset": req.ToOffset} {
+	for field, n := range map[string]*domain.Offset{"fromOffset": req.FromOffset, "toOffset": req.ToOffset} {
 		if n != nil && *n < 0 {
 			f.Invalid(-1, field, "must not be negative")
 		}
@@ -267,7 +268,7 @@ func (req *RepublishRequest) check() error {
 }
 
 // args are the parameters of planRepublishSQL.
-func (req *RepublishRequest) args(ids []eventstore.MessageID) []any {
+func (req *RepublishRequest) args(ids []domain.MessageID) []any {
 	pattern := pgtype.Text{String: req.Pattern.String(), Valid: !req.Pattern.IsZero()}
 	return []any{
 		req.Source, req.Target,
@@ -284,7 +285,7 @@ type republisher struct {
 	actor       string
 	onProgress  func(eventstore.Republish)
 	state       republishState
-	ids         []eventstore.MessageID // the ids that select the messages, in ascending order
+	ids         []domain.MessageID // the ids that select the messages, in ascending order
 	plan        recallPlan
 	rest        map[string]RepublishDestination // what a recall has yet to put into each channel where that fitted; nil until a page has found no room
 	roomTimeout time.Duration                   // 0: recallRoomTimeout
@@ -301,7 +302,7 @@ func (r *republisher) awaitOpenTransactions(ctx context.Context, until time.Time
 	log := eventstore.New(r.broker.env.Pool)
 	for began := time.Now(); ; {
 		_, err := log.Settle(ctx, r.state.endPosition, until, min(timeout, time.Second))
-		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(began) >= timeout {
+		if !errors.Is(err, &domain.Error{Code: domain.Busy}) || time.Since(began) >= timeout {
 			return err
 		}
 		if err := r.pause(ctx, 0); err != nil { // fails if the broker is shutting down
@@ -318,7 +319,7 @@ func (r *republisher) countForDryRun(ctx context.Context, req *RepublishRequest)
 			return err
 		}
 		var (
-			selected  []eventstore.MessageID
+			selected  []domain.MessageID
 			described []SelectedMessage
 		)
 		listing := pgtype.Int4{Int32: int32(min(req.Describe, dryRunPageSize)), Valid: req.Selected != nil}
@@ -387,8 +388,8 @@ func (r *republisher) pageSize() int {
 func (r *republisher) publishPage(ctx context.Context, size int) (int, error) {
 	for begin, wait := time.Now(), core.BusyBackoff.Min; ; {
 		var (
-			seen   eventstore.Position
-			queued map[eventstore.MessageID][]eventstore.ChannelID
+			seen   domain.Position
+			queued map[domain.MessageID][]domain.ChannelID
 			added  map[string]RepublishDestination
 		)
 		next := r.state
@@ -411,15 +412,15 @@ func (r *republisher) publishPage(ctx context.Context, size int) (int, error) {
 				r.rest[channel] = RepublishDestination{Copies: d.Copies - added[channel].Copies, Bytes: d.Bytes - added[channel].Bytes}
 			}
 			return size, nil
-		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueFull}) && r.rest == nil:
+		case errors.Is(err, &domain.Error{Code: domain.QueueFull}) && r.rest == nil:
 			if err := r.countRest(ctx); err != nil {
 				return 0, err
 			}
 			begin = time.Now()
 			continue
-		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueFull}):
+		case errors.Is(err, &domain.Error{Code: domain.QueueFull}):
 			patience = cmp.Or(r.roomTimeout, recallRoomTimeout)
-		case !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}):
+		case !errors.Is(err, &domain.Error{Code: domain.Busy}):
 			return 0, err
 		}
 		if size > 1 { // a smaller page may still publish the messages that precede the blocked one
@@ -449,7 +450,7 @@ func (r *republisher) countRest(ctx context.Context) error {
 	}})
 }
 
-var errViewsRebuilding = &eventstore.Error{Code: eventstore.ViewsRebuilding}
+var errViewsRebuilding = &domain.Error{Code: domain.ViewsRebuilding}
 
 // withViews calls read, and calls it again while it fails because the queue views are being rebuilt. Meanwhile it reports
 // the progress, so that no proxy takes the request for idle.
@@ -487,7 +488,7 @@ func (r *republisher) pause(ctx context.Context, d time.Duration) error {
 }
 
 // orNotFound returns missing if a statement has found no row.
-func orNotFound(err error, missing *eventstore.Error) error {
+func orNotFound(err error, missing *domain.Error) error {
 	if errors.Is(err, pgx.ErrNoRows) {
 		return missing
 	}

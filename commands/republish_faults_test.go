@@ -10,6 +10,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -69,7 +70,7 @@ func TestRepublishIsTakenOver(t *testing.T) {
 	}
 	began := time.Now()
 	_, err := b.Republish(ctx, req)
-	require.Equal(t, eventstore.RepublishTaken, refusal(t, err).Code)
+	require.Equal(t, domain.RepublishTaken, refusal(t, err).Code)
 	require.GreaterOrEqual(t, time.Since(began), 100*time.Millisecond, "the rate")
 	require.EqualValues(t, 10, taken.Messages)
 	again, err := b.ResumeRepublish(ctx, commands.ResumeRequest{ID: taken.ID})
@@ -104,7 +105,7 @@ func TestG2RepublishIsResumed_System(t *testing.T) {
 		end $$`)
 	exec(t, pool, `create trigger fail before update on leat.republishes for each row when (new.run = old.run) execute function leat.fail_at_random()`)
 	var (
-		id       eventstore.Position
+		id       domain.Position
 		killedAt int64
 	)
 	progress := func(r eventstore.Republish) {

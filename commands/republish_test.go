@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -91,11 +92,11 @@ func (b broker) contents() []string {
 }
 
 // origins returns the origins of the copies in the channel "to".
-func (b broker) origins() []eventstore.MessageID {
+func (b broker) origins() []domain.MessageID {
 	b.t.Helper()
-	var ids []eventstore.MessageID
+	var ids []domain.MessageID
 	for _, text := range texts(b.t.(*testing.T), b.pool, `select i.origin::text`+copiesSQL) {
-		id, err := eventstore.ParseMessageID(text)
+		id, err := domain.ParseMessageID(text)
 		require.NoError(b.t, err)
 		ids = append(ids, id)
 	}
@@ -129,9 +130,9 @@ func TestRepublishRange(t *testing.T) {
 				req  commands.RepublishRequest
 				want string
 			}{
-				"from":       {commands.RepublishRequest{From: eventstore.Position(ids[1])}, "5 6 7"},
-				"to":         {commands.RepublishRequest{To: eventstore.Position(old[2])}, "0 1 2"},
-				"both":       {commands.RepublishRequest{From: eventstore.Position(old[3]), To: eventstore.Position(ids[0])}, "3 4"},
+				"from":       {commands.RepublishRequest{From: domain.Position(ids[1])}, "5 6 7"},
+				"to":         {commands.RepublishRequest{To: domain.Position(old[2])}, "0 1 2"},
+				"both":       {commands.RepublishRequest{From: domain.Position(old[3]), To: domain.Position(ids[0])}, "3 4"},
 				"empty":      {commands.RepublishRequest{Until: time.Unix(1, 0)}, ""},
 				"since":      {commands.RepublishRequest{Since: between}, "4 5 6 7"},
 				"until":      {commands.RepublishRequest{Until: between}, "0 1 2 3"},
@@ -152,7 +153,7 @@ func TestRepublishRange(t *testing.T) {
 			if source == spec.Stream {
 				before := len(b.contents())
 				req := whole("from", "to")
-				req.FromOffset, req.ToOffset = new(eventstore.Offset(2)), new(eventstore.Offset(5))
+				req.FromOffset, req.ToOffset = new(domain.Offset(2)), new(domain.Offset(5))
 				require.EqualValues(t, 4, b.republish(req).Messages)
 				require.Equal(t, "2 3 4 5", strings.Join(b.contents()[before:], " "))
 			}
@@ -169,29 +170,29 @@ func TestRepublishRefusals(t *testing.T) {
 	b.stream("s", commands.PolicyPatch{})
 	for name, test := range map[string]struct {
 		req   commands.RepublishRequest
-		code  eventstore.Code
+		code  domain.Code
 		field string
 	}{
-		"no source":      {whole("nowhere", "q"), eventstore.ChannelNotFound, "source"},
-		"no target":      {whole("q", "nowhere"), eventstore.ChannelNotFound, "target"},
-		"bad name":       {whole("..", "q"), eventstore.InvalidField, "source"},
-		"ahead":          {commands.RepublishRequest{Source: "q", Target: "q", From: 1 << 40}, eventstore.PositionAhead, "from"},
-		"to come":        {commands.RepublishRequest{Source: "q", Target: "q", Since: time.Now().Add(time.Hour)}, eventstore.PositionAhead, "since"},
-		"ends early":     {commands.RepublishRequest{Source: "q", Target: "q", From: 5, To: 3}, eventstore.InvalidField, "to"},
-		"offset early":   {commands.RepublishRequest{Source: "s", Target: "q", FromOffset: new(eventstore.Offset(2)), ToOffset: new(eventstore.Offset(1))}, eventstore.InvalidField, "toOffset"},
-		"over too soon":  {commands.RepublishRequest{Source: "q", Target: "q", Since: time.Unix(2, 0), Until: time.Unix(1, 0)}, eventstore.InvalidField, "until"},
-		"negative":       {commands.RepublishRequest{Source: "q", Target: "q", From: -1}, eventstore.InvalidField, "from"},
-		"too fast":       {commands.RepublishRequest{Source: "q", Target: "q", Rate: 1 << 30}, eventstore.InvalidField, "rate"},
-		"no stream":      {commands.RepublishRequest{Source: "q", Target: "q", ToOffset: new(eventstore.Offset(1))}, eventstore.InvalidField, "toOffset"},
-		"offset ahead":   {commands.RepublishRequest{Source: "s", Target: "q", FromOffset: new(eventstore.Offset(1))}, eventstore.OffsetAhead, "fromOffset"},
-		"bad, in dryrun": {commands.RepublishRequest{Source: "q", Target: "nowhere", DryRun: true}, eventstore.ChannelNotFound, "target"},
+		"no source":      {whole("nowhere", "q"), domain.ChannelNotFound, "source"},
+		"no target":      {whole("q", "nowhere"), domain.ChannelNotFound, "target"},
+		"bad name":       {whole("..", "q"), domain.InvalidField, "source"},
+		"ahead":          {commands.RepublishRequest{Source: "q", Target: "q", From: 1 << 40}, domain.PositionAhead, "from"},
+		"to come":        {commands.RepublishRequest{Source: "q", Target: "q", Since: time.Now().Add(time.Hour)}, domain.PositionAhead, "since"},
+		"ends early":     {commands.RepublishRequest{Source: "q", Target: "q", From: 5, To: 3}, domain.InvalidField, "to"},
+		"offset early":   {commands.RepublishRequest{Source: "s", Target: "q", FromOffset: new(domain.Offset(2)), ToOffset: new(domain.Offset(1))}, domain.InvalidField, "toOffset"},
+		"over too soon":  {commands.RepublishRequest{Source: "q", Target: "q", Since: time.Unix(2, 0), Until: time.Unix(1, 0)}, domain.InvalidField, "until"},
+		"negative":       {commands.RepublishRequest{Source: "q", Target: "q", From: -1}, domain.InvalidField, "from"},
+		"too fast":       {commands.RepublishRequest{Source: "q", Target: "q", Rate: 1 << 30}, domain.InvalidField, "rate"},
+		"no stream":      {commands.RepublishRequest{Source: "q", Target: "q", ToOffset: new(domain.Offset(1))}, domain.InvalidField, "toOffset"},
+		"offset ahead":   {commands.RepublishRequest{Source: "s", Target: "q", FromOffset: new(domain.Offset(1))}, domain.OffsetAhead, "fromOffset"},
+		"bad, in dryrun": {commands.RepublishRequest{Source: "q", Target: "nowhere", DryRun: true}, domain.ChannelNotFound, "target"},
 	} {
 		_, err := b.Republish(ctx, test.req)
 		require.Equal(t, test.code, refusal(t, err).Code, name)
 		require.Equal(t, test.field, refusal(t, err).Field, name)
 	}
 	_, err := b.ResumeRepublish(ctx, commands.ResumeRequest{ID: 4711})
-	require.Equal(t, eventstore.RepublishNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.RepublishNotFound, refusal(t, err).Code)
 	require.Empty(t, texts(t, b.pool, `select r::text from leat.republishes r`))
 }
 
@@ -218,7 +219,7 @@ func TestRepublishOfDeletedChannels(t *testing.T) {
 	require.NoError(t, b.DeleteChannel(ctx, "test", "q", true))
 	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	_, err = b.ResumeRepublish(ctx, commands.ResumeRequest{ID: left.ID})
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 	require.Empty(t, b.states("q"))
 	b.verify()
 }
@@ -329,16 +330,16 @@ func TestRepublishOfWhatHasLeftTheLog(t *testing.T) {
 	require.EqualValues(t, 3, r.Gone)
 	require.EqualValues(t, ids[2]+1, r.From)
 	req := whole("b", "to")
-	req.From = eventstore.Position(ids[2])
+	req.From = domain.Position(ids[2])
 	_, err = b.Republish(ctx, req)
-	require.Equal(t, eventstore.EventsGone, refusal(t, err).Code)
+	require.Equal(t, domain.EventsGone, refusal(t, err).Code)
 	require.EqualValues(t, ids[2]+1, refusal(t, err).First)
-	_, err = b.Republish(ctx, commands.RepublishRequest{Source: "to", Target: "a", FromOffset: new(eventstore.Offset(0)), DryRun: true})
+	_, err = b.Republish(ctx, commands.RepublishRequest{Source: "to", Target: "a", FromOffset: new(domain.Offset(0)), DryRun: true})
 	require.NoError(t, err)
 	b.publishTexts("to", "", "later")
 	exec(t, b.pool, `delete from leat.events where stream_offset = 0`)
-	_, err = b.Republish(ctx, commands.RepublishRequest{Source: "to", Target: "a", FromOffset: new(eventstore.Offset(0)), DryRun: true})
-	require.Equal(t, eventstore.EventsGone, refusal(t, err).Code)
+	_, err = b.Republish(ctx, commands.RepublishRequest{Source: "to", Target: "a", FromOffset: new(domain.Offset(0)), DryRun: true})
+	require.Equal(t, domain.EventsGone, refusal(t, err).Code)
 }
 
 // SQL and Go select the same keys by a pattern.
@@ -393,7 +394,7 @@ func TestRepublishWaitsForOpenTransactions(t *testing.T) {
 	short.Wait = 100 * time.Millisecond
 	for _, short.DryRun = range []bool{true, false} {
 		_, err = b.Republish(ctx, short)
-		require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.Busy})
+		require.ErrorIs(t, err, &domain.Error{Code: domain.Busy})
 		require.ErrorContains(t, err, fmt.Sprintf("process %d ", pid))
 	}
 	short.Until = time.Now().Add(-time.Hour)
@@ -414,7 +415,7 @@ func TestRepublishAcceptsItsEmptyRange(t *testing.T) {
 	b := setup(t)
 	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "key", "before")
-	var unused eventstore.Position
+	var unused domain.Position
 	require.NoError(t, b.pool.QueryRow(ctx, `select nextval('leat.position_seq')`).Scan(&unused))
 	plan, err := b.Republish(ctx, commands.RepublishRequest{Source: "q", Target: "q", From: unused + 1, DryRun: true})
 	require.NoError(t, err)

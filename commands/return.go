@@ -13,7 +13,6 @@ import (
 	"leat/commands/internal/check"
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
@@ -21,7 +20,7 @@ import (
 type ReturnRequest struct {
 	Queue  string // the error queue
 	Actor  string // for the log; "" when not known
-	IDs    []eventstore.MessageID
+	IDs    []domain.MessageID
 	Filter *ReturnFilter
 	All    bool
 	// To is another queue that gets the messages, also those that no queue has forwarded. Default: each goes to its source.
@@ -51,11 +50,11 @@ type ReturnFilter struct {
 
 // ReturnResult says what Return did with the selected messages.
 type ReturnResult struct {
-	Returned    map[string]int64                        // by the queue that has got them
-	CircuitOpen int64                                   // those of Returned that an open circuit now holds as dead letters
-	Skipped     map[ReturnObstacle]int64                // messages that stay in the error queue
-	Failed      map[eventstore.MessageID]ReturnObstacle // those of Skipped that were selected by IDs
-	Position    eventstore.Position                     // upper bound on the positions of the command's events
+	Returned    map[string]int64                    // by the queue that has got them
+	CircuitOpen int64                               // those of Returned that an open circuit now holds as dead letters
+	Skipped     map[ReturnObstacle]int64            // messages that stay in the error queue
+	Failed      map[domain.MessageID]ReturnObstacle // those of Skipped that were selected by IDs
+	Position    domain.Position                     // upper bound on the positions of the command's events
 }
 
 // ReturnObstacle says why a message cannot return.
@@ -180,7 +179,7 @@ func (j *returnJob) findQueues(ctx context.Context) (err error) {
 		return err
 	}
 	if j.queue.FIFO {
-		refusal := eventstore.NewError(eventstore.InvalidField,
+		refusal := domain.NewError(domain.InvalidField,
 			"%s is a FIFO queue, and only the messages of a standard queue can be returned or moved. Name the error queue, or recover this queue's own dead letters.",
 			j.req.Queue)
 		refusal.Subcode = domain.SubcodeWrongKind
@@ -238,10 +237,10 @@ func (j *returnJob) returnIDs(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	j.result.Failed = map[eventstore.MessageID]ReturnObstacle{}
+	j.result.Failed = map[domain.MessageID]ReturnObstacle{}
 	for _, id := range page.ids {
 		if !returned[id] {
-			j.result.Failed[eventstore.MessageID(id)] = cmp.Or(skipped[id], ReturnObstacle{Reason: "not_found"})
+			j.result.Failed[domain.MessageID(id)] = cmp.Or(skipped[id], ReturnObstacle{Reason: "not_found"})
 		}
 	}
 	for _, obstacle := range j.result.Failed {

@@ -9,6 +9,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/projections/testdata/invariants"
 )
@@ -78,8 +79,8 @@ func TestMoveChecksItsTarget(t *testing.T) {
 	b := withErrorQueue(t, 0, "new")
 	b.publishTexts("failed", "k", "1")
 	exec(t, b.pool, `select leat_core.declare_channel('stream', 'stream', 'stream', '{}', 'test')`)
-	for target, code := range map[string]eventstore.Code{
-		"failed": eventstore.InvalidField, "nowhere": eventstore.ChannelNotFound, "stream": eventstore.NoQueue("stream", "stream").Code,
+	for target, code := range map[string]domain.Code{
+		"failed": domain.InvalidField, "nowhere": domain.ChannelNotFound, "stream": eventstore.NoQueue("stream", "stream").Code,
 	} {
 		_, err := b.Return(ctx, commands.ReturnRequest{Queue: "failed", To: target, All: true})
 		assert.Equal(t, code, refusal(t, err).Code, target)

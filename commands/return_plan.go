@@ -8,14 +8,14 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // plannedReturn is a row of leat_core.plan_return.
 type plannedReturn struct {
 	ID       int64
 	Run      pgtype.TID
-	SourceID eventstore.ChannelID
+	SourceID domain.ChannelID
 	Source   string
 	Parent   pgtype.Int8
 	Reason   string

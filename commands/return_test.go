@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections/testdata/invariants"
@@ -58,7 +58,7 @@ func (b broker) setPolicy(queue string, patch commands.PolicyPatch) {
 	require.NoError(b.t, err)
 }
 
-func (b broker) queuedIDs(queue string) (ids []eventstore.MessageID) {
+func (b broker) queuedIDs(queue string) (ids []domain.MessageID) {
 	b.t.Helper()
 	require.NoError(b.t, b.pool.QueryRow(ctx, `select array_agg(message_id order by message_id) from leat.queue_messages where channel = $1`, queue).Scan(&ids))
 	return ids
@@ -178,7 +178,7 @@ func TestReturnFindsDistantEvents(t *testing.T) {
 	exec(t, b.pool, `alter sequence leat.position_seq increment 5000`)
 	b.makeDead("q", "k", "1", "2", "3")
 	last := b.queuedIDs("failed")[2]
-	require.Equal(t, map[string]int64{"q": 1}, b.giveBack(commands.ReturnRequest{IDs: []eventstore.MessageID{last}}).Returned)
+	require.Equal(t, map[string]int64{"q": 1}, b.giveBack(commands.ReturnRequest{IDs: []domain.MessageID{last}}).Returned)
 	require.Equal(t, []string{"3"}, payloads(b.receive("q", 1)))
 }
 
@@ -274,22 +274,22 @@ func TestReturnRefusals(t *testing.T) {
 	b.declare("ordered", spec.FIFO, commands.PolicyPatch{})
 	for _, c := range []struct {
 		req  commands.ReturnRequest
-		code eventstore.Code
+		code domain.Code
 	}{
-		{commands.ReturnRequest{Queue: "failed"}, eventstore.InvalidRequest},
-		{commands.ReturnRequest{Queue: "failed", All: true, IDs: []eventstore.MessageID{1}}, eventstore.InvalidRequest},
-		{commands.ReturnRequest{Queue: "failed", IDs: []eventstore.MessageID{0}}, eventstore.InvalidField},
-		{commands.ReturnRequest{Queue: "failed", Filter: &commands.ReturnFilter{}}, eventstore.InvalidField},
-		{commands.ReturnRequest{Queue: "failed", Filter: &commands.ReturnFilter{Reason: "boredom"}}, eventstore.InvalidField},
-		{commands.ReturnRequest{Queue: "failed", Filter: &commands.ReturnFilter{From: "nowhere"}}, eventstore.ChannelNotFound},
-		{commands.ReturnRequest{Queue: "nowhere", All: true}, eventstore.ChannelNotFound},
-		{commands.ReturnRequest{Queue: "ordered", All: true}, eventstore.InvalidField},
+		{commands.ReturnRequest{Queue: "failed"}, domain.InvalidRequest},
+		{commands.ReturnRequest{Queue: "failed", All: true, IDs: []domain.MessageID{1}}, domain.InvalidRequest},
+		{commands.ReturnRequest{Queue: "failed", IDs: []domain.MessageID{0}}, domain.InvalidField},
+		{commands.ReturnRequest{Queue: "failed", Filter: &commands.ReturnFilter{}}, domain.InvalidField},
+		{commands.ReturnRequest{Queue: "failed", Filter: &commands.ReturnFilter{Reason: "boredom"}}, domain.InvalidField},
+		{commands.ReturnRequest{Queue: "failed", Filter: &commands.ReturnFilter{From: "nowhere"}}, domain.ChannelNotFound},
+		{commands.ReturnRequest{Queue: "nowhere", All: true}, domain.ChannelNotFound},
+		{commands.ReturnRequest{Queue: "ordered", All: true}, domain.InvalidField},
 	} {
 		_, err := b.Return(ctx, c.req)
 		assert.Equal(t, c.code, refusal(t, err).Code, "%+v", c.req)
 	}
-	const largest = eventstore.MessageID(1<<63 - 1)
-	require.Equal(t, "not_found", b.giveBack(commands.ReturnRequest{IDs: []eventstore.MessageID{largest}}).Failed[largest].Reason)
+	const largest = domain.MessageID(1<<63 - 1)
+	require.Equal(t, "not_found", b.giveBack(commands.ReturnRequest{IDs: []domain.MessageID{largest}}).Failed[largest].Reason)
 }
 
 func TestReturnIsAUseOfItsTarget(t *testing.T) {

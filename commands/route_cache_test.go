@@ -10,7 +10,7 @@ import (
 
 	"leat/commands"
 	"leat/commands/internal/routing"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -69,7 +69,7 @@ func TestLoadingRoutesReadsEachLinkTwice(t *testing.T) {
 			require.NoError(t, tx.QueryRow(ctx, `select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relname = 'links'`).Scan(&n))
 			return n
 		}
-		var source eventstore.ChannelID
+		var source domain.ChannelID
 		require.NoError(t, tx.QueryRow(ctx, `select source_id from leat.links where id = $1`, link.ID).Scan(&source))
 		before := read()
 		table, err := routing.Load(ctx, tx, source)

@@ -14,7 +14,7 @@ import (
 
 	"leat/commands"
 	"leat/commands/internal/routing"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -88,7 +88,7 @@ func (b broker) routes(letters ...letter) [][]copied {
 // compiledRoutes returns where a broker's in-memory routing table sends a message.
 func (b broker) compiledRoutes(l letter) (got []copied) {
 	b.t.Helper()
-	var source eventstore.ChannelID
+	var source domain.ChannelID
 	require.NoError(b.t, b.pool.QueryRow(ctx, `select max(id) from leat.channels where name = $1`, l.channel).Scan(&source))
 	table, err := routing.Load(ctx, b.pool, source)
 	require.NoError(b.t, err)

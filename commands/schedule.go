@@ -16,6 +16,7 @@ import (
 	"leat/commands/internal/schedule"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -104,7 +105,7 @@ var errRebuilding = errors.New("the views are being rebuilt")
 func claimScheduleRun(ctx context.Context, tx pgx.Tx, s dueSchedule) (skip bool, err error) {
 	err = stmt.Run(ctx, tx, stmt.NoRow(scheduleLockTimeoutSQL), stmt.OneRow(claimScheduleRunSQL, []any{s.Name, s.At}, &skip))
 	// The statement waits for no row, so busy means that a whole table is locked, as at the start of a rebuild.
-	if errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}) || errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
+	if errors.Is(err, &domain.Error{Code: domain.ViewsRebuilding}) || errors.Is(err, &domain.Error{Code: domain.Busy}) {
 		return false, errRebuilding
 	}
 	return skip, err
@@ -190,7 +191,7 @@ func (b Broker) publishScheduled(ctx context.Context, tx pgx.Tx, run scheduleRun
 	m.Headers = json.RawMessage(headers)
 	m.TTL = time.Duration(ttl.Microseconds) * time.Microsecond
 	result, err := b.publisher.PublishTx(ctx, tx, request)
-	if errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound}) {
+	if errors.Is(err, &domain.Error{Code: domain.ChannelNotFound}) {
 		b.env.Channels.Forget(request.Channel) // the channel may have been recreated
 	}
 	if err != nil {
@@ -220,7 +221,7 @@ func (b Broker) RunSchedule(ctx context.Context, actor, name string) (published 
 		err := stmt.Run(ctx, tx, stmt.OneRow(lockScheduleSQL, []any{check.ToStorable(name)}, &cron, &zone, &run.next, &run.due),
 			stmt.NoRow(scheduleLockTimeoutSQL))
 		if errors.Is(err, pgx.ErrNoRows) {
-			return eventstore.NewError(eventstore.ScheduleNotFound, "There is no schedule %q.", name)
+			return domain.NewError(domain.ScheduleNotFound, "There is no schedule %q.", name)
 		} else if err != nil {
 			return err
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
@@ -87,7 +87,7 @@ func TestScheduleSkipsWhileItsRunIsUnfinished(t *testing.T) {
 			require.False(t, j.fires(), "delayed")
 			j.must(j.Purge(ctx, "", "q"))
 			require.True(t, j.fires(), "purged")
-			j.must(j.Erase(ctx, commands.EraseRequest{IDs: []eventstore.MessageID{j.state().MessageID}, Reason: "asked"}))
+			j.must(j.Erase(ctx, commands.EraseRequest{IDs: []domain.MessageID{j.state().MessageID}, Reason: "asked"}))
 			j.spec.TTL = time.Millisecond
 			j.redeclare()
 			require.True(t, j.fires(), "erased")

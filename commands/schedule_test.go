@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -101,7 +101,7 @@ func TestScheduleAfterADowntime(t *testing.T) {
 	require.Equal(t, 2, declared())
 
 	require.NoError(t, b.DeleteChannel(ctx, "", "reports", true))
-	require.Equal(t, eventstore.ScheduleNotFound, refusal(t, b.DeleteSchedule(ctx, "", "hourly")).Code, "it is gone with its channel")
+	require.Equal(t, domain.ScheduleNotFound, refusal(t, b.DeleteSchedule(ctx, "", "hourly")).Code, "it is gone with its channel")
 }
 
 // A schedule that cannot publish now says why, tries again, and does not hold up the others.
@@ -158,6 +158,6 @@ func TestBadSchedules(t *testing.T) {
 		require.Equal(t, c.field, refusal(t, err).Field, "%v", err)
 	}
 	_, err := b.DeclareSchedule(ctx, "", commands.ScheduleSpec{Name: "s", Cron: "0 3 * * *", Channel: "none"})
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 	require.Empty(t, texts(t, b.pool, `select name from leat.schedules`))
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/projections/testdata/invariants"
 )
@@ -36,7 +36,7 @@ func TestSendingBackFillsOnlyTheRoom(t *testing.T) {
 		result := b.recover(req)
 		require.Equal(t, result.QueueFull, result.Remaining)
 		for _, f := range result.Failed {
-			require.Equal(t, eventstore.QueueFull, f.Code)
+			require.Equal(t, domain.QueueFull, f.Code)
 		}
 		return result.Done, result.QueueFull + int64(len(result.Failed))
 	}
@@ -83,7 +83,7 @@ func TestSendingBackFillsOnlyTheRoom(t *testing.T) {
 				for _, id := range ids {
 					if _, err := b.Correct(ctx, commands.CorrectRequest{Queue: "failed", ID: id, ContentType: "text/plain", To: "q"}); err == nil {
 						done++
-					} else if refusal(t, err).Code == eventstore.QueueFull {
+					} else if refusal(t, err).Code == domain.QueueFull {
 						left++
 					}
 				}
@@ -267,7 +267,7 @@ func TestKeptAfterSeveralForwards(t *testing.T) {
 	b.rejectIn("parked", b.receive("parked", 1)...)
 	require.EqualValues(t, 1, b.recover(recoverAll("parked", "work")).Kept)
 	byID := commands.RecoverRequest{DeadLetters: commands.DeadLetters{Queue: "parked", IDs: b.queuedIDs("parked")}, To: "entry"}
-	require.Equal(t, eventstore.DeadLetterKept, b.recover(byID).Failed[0].Code)
+	require.Equal(t, domain.DeadLetterKept, b.recover(byID).Failed[0].Code)
 	require.EqualValues(t, 1, b.recover(recoverAll("parked", "failed")).Done, "another consumer may deal with it")
 	require.Equal(t, kept, b.returnAll("failed", "work").Skipped)
 	require.Equal(t, []string{"dead:1", ""}, []string{b.states("work"), b.states("entry")})

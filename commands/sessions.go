@@ -10,6 +10,7 @@ import (
 	"leat/commands/internal/access"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Absolute and idle timeouts of a login session.
@@ -69,7 +70,7 @@ func (b Broker) BeginSession(ctx context.Context, actor string, spec SessionSpec
 		}, &ends),
 		stmt.NoRow(pruneSessionsSQL, spec.User))
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.ConstraintName == "sessions_user_name_fkey" {
-		err = eventstore.NewError(eventstore.UserNotFound, "There is no user %.300q.", spec.User)
+		err = domain.NewError(domain.UserNotFound, "There is no user %.300q.", spec.User)
 	}
 	return ends, err
 }

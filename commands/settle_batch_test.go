@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -31,7 +31,7 @@ func TestSettlementsShareACommitAndFailAlone(t *testing.T) {
 		}
 		one := func(result commands.SettleResult, err error) error {
 			if err == nil && result.Settled != 1 {
-				return &eventstore.Error{Code: result.Failed[0].Code}
+				return &domain.Error{Code: result.Failed[0].Code}
 			}
 			return err
 		}
@@ -59,10 +59,10 @@ func TestSettlementsShareACommitAndFailAlone(t *testing.T) {
 				return nil
 			})
 		c.Close()
-		require.Equal(t, eventstore.ChannelNotFound, refusal(t, errs[1]).Code)
-		require.Equal(t, eventstore.AlreadySettled, refusal(t, errs[3]).Code)
+		require.Equal(t, domain.ChannelNotFound, refusal(t, errs[1]).Code)
+		require.Equal(t, domain.AlreadySettled, refusal(t, errs[3]).Code)
 		require.Equal(t, []error{nil, errs[1], nil, errs[3], nil, nil, nil, nil}, errs)
-		require.Equal(t, eventstore.InvalidField, refusal(t, nackErrs[1]).Code)
+		require.Equal(t, domain.InvalidField, refusal(t, nackErrs[1]).Code)
 		require.Equal(t, []error{nil, nackErrs[1], nil}, nackErrs)
 		const actors = "^(ack|retry|snooze|release|extend|consumer|stale)$"
 		require.Equal(t, 1, b.commitsBy(actors))

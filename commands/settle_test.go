@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -44,13 +44,13 @@ func TestG8BadReceipts(t *testing.T) {
 	good := b.poll(commands.PollRequest{Queue: "q"})[0]
 	cases := map[string]struct {
 		req   commands.SettleRequest
-		code  eventstore.Code
+		code  domain.Code
 		index int
 	}{
-		"none":          {commands.SettleRequest{Queue: "q"}, eventstore.BatchEmpty, -1},
-		"10,001":        {commands.SettleRequest{Queue: "q", Receipts: make([]string, 10_001)}, eventstore.BatchTooLarge, -1},
-		"no such queue": {settle("nope", good), eventstore.ChannelNotFound, -1},
-		"bad actor":     {commands.SettleRequest{Queue: "q", Actor: "\x00", Receipts: []string{good.Receipt.String()}}, eventstore.InvalidField, -1},
+		"none":          {commands.SettleRequest{Queue: "q"}, domain.BatchEmpty, -1},
+		"10,001":        {commands.SettleRequest{Queue: "q", Receipts: make([]string, 10_001)}, domain.BatchTooLarge, -1},
+		"no such queue": {settle("nope", good), domain.ChannelNotFound, -1},
+		"bad actor":     {commands.SettleRequest{Queue: "q", Actor: "\x00", Receipts: []string{good.Receipt.String()}}, domain.InvalidField, -1},
 	}
 	for _, text := range []string{
 		"", ":", "1", "1:", ":1", "a:b", "0:1", "1:0", "-1:1", "+1:1", "01:1", " 1:1", "1:1 ", "1:2:3",
@@ -59,9 +59,9 @@ func TestG8BadReceipts(t *testing.T) {
 		req := commands.SettleRequest{Queue: "q", Receipts: []string{good.Receipt.String(), text}}
 		cases["receipt "+text] = struct {
 			req   commands.SettleRequest
-			code  eventstore.Code
+			code  domain.Code
 			index int
-		}{req, eventstore.ReceiptMalformed, 1}
+		}{req, domain.ReceiptMalformed, 1}
 	}
 	for name, c := range cases {
 		for command, settle := range b.settlers() {
@@ -77,7 +77,7 @@ func TestG8BadReceipts(t *testing.T) {
 	for command, settle := range b.settlers() {
 		res, err := settle(huge)
 		require.NoError(t, err, command)
-		require.Equal(t, eventstore.ReceiptUnknown, res.Failed[0].Code, command)
+		require.Equal(t, domain.ReceiptUnknown, res.Failed[0].Code, command)
 	}
 }
 
@@ -165,7 +165,7 @@ func TestG3SettlementsOnce(t *testing.T) {
 						require.Empty(t, res.Failed)
 					} else {
 						require.Len(t, res.Failed, 1, second)
-						require.Equal(t, eventstore.AlreadySettled, res.Failed[0].Code, second)
+						require.Equal(t, domain.AlreadySettled, res.Failed[0].Code, second)
 						require.Equal(t, got[0].Receipt.String(), res.Failed[0].Receipt)
 						require.NotEmpty(t, res.Failed[0].Message)
 					}
@@ -229,16 +229,16 @@ func TestStaleReceiptIsRejected(t *testing.T) {
 				res, err := settle(settleSome(stale))
 				require.NoError(t, err, command)
 				require.Zero(t, res.Settled, command)
-				require.Equal(t, eventstore.LeaseLost, res.Failed[0].Code, command)
+				require.Equal(t, domain.LeaseLost, res.Failed[0].Code, command)
 
 				res, err = settle(commands.SettleRequest{Queue: "other", Receipts: receipts(fresh)})
 				require.NoError(t, err, command)
-				require.Equal(t, eventstore.ReceiptUnknown, res.Failed[0].Code, command)
+				require.Equal(t, domain.ReceiptUnknown, res.Failed[0].Code, command)
 
-				forged := eventstore.Receipt{Delivery: fresh[0].Receipt.Delivery, Message: 1}
+				forged := domain.Receipt{Delivery: fresh[0].Receipt.Delivery, Message: 1}
 				res, err = settle(commands.SettleRequest{Queue: "q", Receipts: []string{forged.String()}})
 				require.NoError(t, err, command)
-				require.Equal(t, eventstore.ReceiptUnknown, res.Failed[0].Code, command)
+				require.Equal(t, domain.ReceiptUnknown, res.Failed[0].Code, command)
 				require.Equal(t, "in_flight:1", b.states("q"), command)
 			}
 			require.Equal(t, 1, b.ack("q", fresh...).Settled)
@@ -266,7 +266,7 @@ func TestReceiptExpiresBeforeTheSweep(t *testing.T) {
 	for command, settle := range b.settlers() {
 		res, err := settle(settleSome(got))
 		require.NoError(t, err, command)
-		require.Equal(t, eventstore.LeaseLost, res.Failed[0].Code, command)
+		require.Equal(t, domain.LeaseLost, res.Failed[0].Code, command)
 	}
 	require.Equal(t, "in_flight:1", b.states("q"))
 }
@@ -430,7 +430,7 @@ func TestPurge(t *testing.T) {
 			require.Equal(t, []string{"4"}, payloads(b.poll(commands.PollRequest{Queue: "q"})))
 			b.verify()
 			_, err = b.Purge(ctx, "me", "nope")
-			require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+			require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 		})
 	}
 }

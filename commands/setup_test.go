@@ -15,6 +15,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/replication"
@@ -96,11 +97,11 @@ func (b broker) declare(name, mode string, policy commands.PolicyPatch) commands
 var ctx = context.Background()
 
 // publish stores messages that must be accepted, and returns their IDs.
-func (b broker) publish(queue string, messages ...commands.Message) []eventstore.MessageID {
+func (b broker) publish(queue string, messages ...commands.Message) []domain.MessageID {
 	b.t.Helper()
 	res, err := b.Publish(ctx, commands.PublishRequest{Channel: queue, Actor: "producer", Messages: messages})
 	require.NoError(b.t, err)
-	ids := make([]eventstore.MessageID, len(res.Messages))
+	ids := make([]domain.MessageID, len(res.Messages))
 	for i, m := range res.Messages {
 		ids[i] = m.MessageID
 	}
@@ -204,10 +205,10 @@ func (b broker) verify() {
 	require.Empty(b.t, texts(b.t.(*testing.T), b.pool, `select v::text from leat_core.verify_views() v`))
 }
 
-// refusal checks that err is an *eventstore.Error, and returns it.
-func refusal(t testing.TB, err error) *eventstore.Error {
+// refusal checks that err is an *domain.Error, and returns it.
+func refusal(t testing.TB, err error) *domain.Error {
 	t.Helper()
-	var e *eventstore.Error
+	var e *domain.Error
 	require.ErrorAs(t, err, &e)
 	return e
 }

@@ -9,7 +9,7 @@ import (
 
 	"leat/commands"
 	"leat/commands/internal/core"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -78,7 +78,7 @@ func TestFailedSharedClaimFailsOnlyItsCause(t *testing.T) {
 	release()
 	for _, poll := range polls[:3] {
 		_, err := poll()
-		require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+		require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 	}
 	for i := 3; i < len(polls); i++ {
 		requireOwnMessage(t, c.names[i], polls[i])
@@ -128,7 +128,7 @@ func TestSharedClaimTimesEachQueue(t *testing.T) {
 	var slow []string
 	for i, name := range c.names {
 		requireOwnMessage(t, name, polls[i])
-		if c.Took(eventstore.ChannelID(c.channels[i])) > core.SlowScan {
+		if c.Took(domain.ChannelID(c.channels[i])) > core.SlowScan {
 			slow = append(slow, name)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -93,12 +93,12 @@ func TestRefusingQueueLeavesItsNeighboursShared(t *testing.T) {
 	for name, test := range map[string]struct {
 		policy, change string
 		open           bool
-		refused        eventstore.Code
+		refused        domain.Code
 	}{
-		"full":      {`{"limit_messages": 1}`, `select leat.publish('c4', 'x')`, false, eventstore.QueueFull},
-		"bytes":     {`{"limit_bytes": 3}`, `select leat.publish('c4', 'xx')`, false, eventstore.QueueFull},
-		"locked":    {`{"limit_messages": 9}`, `select leat.publish('c4', 'x', dedup_id => 'once')`, true, eventstore.Busy},
-		"producers": {`{"message_ttl": "1 hour"}`, `select leat_core.alter_channel('c4', '{"producers": ["ann"]}', 'test')`, false, eventstore.ProducerRefused},
+		"full":      {`{"limit_messages": 1}`, `select leat.publish('c4', 'x')`, false, domain.QueueFull},
+		"bytes":     {`{"limit_bytes": 3}`, `select leat.publish('c4', 'xx')`, false, domain.QueueFull},
+		"locked":    {`{"limit_messages": 9}`, `select leat.publish('c4', 'x', dedup_id => 'once')`, true, domain.Busy},
+		"producers": {`{"message_ttl": "1 hour"}`, `select leat_core.alter_channel('c4', '{"producers": ["ann"]}', 'test')`, false, domain.ProducerRefused},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

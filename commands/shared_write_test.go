@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -95,7 +95,7 @@ func (c crowd) requireOthersStored(outcomes []commands.Published) {
 	c.verify()
 }
 
-func requireRefused(t *testing.T, code eventstore.Code, outcome commands.Published) {
+func requireRefused(t *testing.T, code domain.Code, outcome commands.Published) {
 	t.Helper()
 	require.NotNil(t, outcome.Err)
 	require.Equal(t, code, outcome.Err.Code)
@@ -134,7 +134,7 @@ func TestSharedWriteChecksVersions(t *testing.T) {
 	c.requireOthersStored(outcomes)
 	require.Equal(t, 9, c.sharedVersionedStreams())
 	require.EqualValues(t, 1, outcomes[0].Version)
-	requireRefused(t, eventstore.VersionConflict, outcomes[4])
+	requireRefused(t, domain.VersionConflict, outcomes[4])
 
 	// A retry is a duplicate, although its version is outdated. The refused request has not used up its dedup ID.
 	requests[4].Messages[0].ExpectedVersion = new(int64(1))
@@ -168,12 +168,12 @@ func TestSharedWriteObeysChangesOfAnotherBroker(t *testing.T) {
 	const alter = `select leat_core.alter_channel('c4', $1, 'test')`
 	for name, test := range map[string]struct {
 		change   func(other broker)
-		refused  eventstore.Code
+		refused  domain.Code
 		routedTo []string
 	}{
-		"limit":     {change: func(b broker) { b.execute(alter, `{"limit_messages": 1}`) }, refused: eventstore.QueueFull},
-		"producers": {change: func(b broker) { b.execute(alter, `{"producers": ["ann"]}`) }, refused: eventstore.ProducerRefused},
-		"deletion":  {change: func(b broker) { b.execute(`select leat_core.delete_channel('c4', true, 'test')`) }, refused: eventstore.ChannelNotFound},
+		"limit":     {change: func(b broker) { b.execute(alter, `{"limit_messages": 1}`) }, refused: domain.QueueFull},
+		"producers": {change: func(b broker) { b.execute(alter, `{"producers": ["ann"]}`) }, refused: domain.ProducerRefused},
+		"deletion":  {change: func(b broker) { b.execute(`select leat_core.delete_channel('c4', true, 'test')`) }, refused: domain.ChannelNotFound},
 		"link":      {change: func(b broker) { b.link("c4", "c1", topic("#")) }, routedTo: []string{"c1"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -275,7 +275,7 @@ func TestFailedSharedWriteFailsOnlyItsCause(t *testing.T) {
 	c.execute(`update leat.stream_heads set closed = true where channel_id = $1`, c.channels[4])
 	outcomes := c.publishShared(c.toEach("once"))
 	c.execute(`update leat.stream_heads set closed = false`)
-	requireRefused(t, eventstore.StreamIsClosed, outcomes[4])
+	requireRefused(t, domain.StreamIsClosed, outcomes[4])
 	c.requireOthersStored(outcomes)
 	require.Equal(t, 9, counted(t, c.pool, `select count(*) from leat.events where kind = 'message.published'`))
 }
@@ -293,7 +293,7 @@ func TestSharedWritePassesALockedChannel(t *testing.T) {
 			tx := opened(t, c.pool, test.lock)
 			outcomes := c.publishShared(c.toEach("once"))
 			require.NoError(t, tx.Rollback(ctx))
-			requireRefused(t, eventstore.Busy, outcomes[4])
+			requireRefused(t, domain.Busy, outcomes[4])
 			c.requireOthersStored(outcomes)
 		})
 	}

@@ -15,7 +15,7 @@ import (
 
 	"leat/commands"
 	"leat/commands/internal/core"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -189,12 +189,12 @@ func TestOnlyASlowQueuePollsAlone(t *testing.T) {
 	pool.wait.Store(int64(core.SlowScan))
 
 	// On a busy machine, any scan is slow at times.
-	var woken []eventstore.ChannelID
+	var woken []domain.ChannelID
 	require.Eventually(t, func() bool {
 		woken = b.FindReady(queues[0].ID, slow.ID, queues[2].ID)
 		return len(woken) <= 1
 	}, timeout, time.Millisecond)
-	require.Equal(t, []eventstore.ChannelID{slow.ID}, woken)
+	require.Equal(t, []domain.ChannelID{slow.ID}, woken)
 
 	pollsAlone := func(q commands.Channel) bool {
 		b.poll(commands.PollRequest{Queue: q.Name})

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const sourcesSharingTargetSQL = `-- commands.sourcesSharingTarget
@@ -32,7 +32,7 @@ join leat.channels c on c.id = e.channel_id
 where e.kind = 'message.published'`
 
 // PublishedTo returns the channel to which each message was published. It leaves out copies and unknown ids.
-func (b Broker) PublishedTo(ctx context.Context, messages []eventstore.MessageID) (map[eventstore.MessageID]string, error) {
+func (b Broker) PublishedTo(ctx context.Context, messages []domain.MessageID) (map[domain.MessageID]string, error) {
 	var (
 		wanted = make([]int64, len(messages))
 		ids    []int64
@@ -44,9 +44,9 @@ func (b Broker) PublishedTo(ctx context.Context, messages []eventstore.MessageID
 	if err := stmt.QueryRow(ctx, b.env.Pool, channelsOfMessagesSQL, []any{wanted}, &ids, &names); err != nil {
 		return nil, err
 	}
-	channels := make(map[eventstore.MessageID]string, len(ids))
+	channels := make(map[domain.MessageID]string, len(ids))
 	for i, id := range ids {
-		channels[eventstore.MessageID(id)] = names[i]
+		channels[domain.MessageID(id)] = names[i]
 	}
 	return channels, nil
 }

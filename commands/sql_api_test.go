@@ -10,6 +10,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -96,9 +97,9 @@ func TestPayloadRefusedFromSQL(t *testing.T) {
 	b := setup(t)
 	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	_, err := b.pool.Exec(ctx, `select leat.publish_batch('q', array['a', '\x'])`)
-	var refused *eventstore.Error
+	var refused *domain.Error
 	require.ErrorAs(t, eventstore.FromPg(err), &refused)
-	require.Equal(t, eventstore.InvalidField, refused.Code)
+	require.Equal(t, domain.InvalidField, refused.Code)
 	require.Equal(t, "payload", refused.Field)
 	require.Equal(t, 1, refused.Index)
 }

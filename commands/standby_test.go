@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -58,7 +58,7 @@ func TestG2CommitWithoutStandby_System(t *testing.T) {
 			require.NoError(t, err)
 			return len(responses) == 1
 		}, forgiving, 20*time.Millisecond, name)
-		require.ErrorIs(t, (<-responses).err, &eventstore.Error{Code: eventstore.DatabaseUnavailable}, name)
+		require.ErrorIs(t, (<-responses).err, &domain.Error{Code: domain.DatabaseUnavailable}, name)
 	}
 	published, acked := start(calls["publish"]), start(calls["ack"])
 	require.Eventually(t, func() bool {
@@ -158,5 +158,5 @@ func TestG2PartlyStored_System(t *testing.T) {
 	got := <-responses
 	require.NoError(t, got.err)
 	require.Nil(t, got.result.Messages[0].Err)
-	require.Equal(t, eventstore.DatabaseUnavailable, got.result.Messages[1].Err.Code)
+	require.Equal(t, domain.DatabaseUnavailable, got.result.Messages[1].Err.Code)
 }

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -83,7 +83,7 @@ func TestG7OffsetsInCommitOrder(t *testing.T) {
 	var payloads []string
 	for i, text := range b.streamed("s") {
 		offset, payload, _ := strings.Cut(text, " ")
-		require.Equal(t, eventstore.Offset(i).String(), offset)
+		require.Equal(t, domain.Offset(i).String(), offset)
 		payloads = append(payloads, strings.TrimSpace(payload))
 	}
 	require.Len(t, payloads, len(committed))
@@ -97,11 +97,11 @@ func TestG7OffsetsInCommitOrder(t *testing.T) {
 
 // watchGrow reads a stream again and again. Each result must begin with the previous one, and agree with the stream's
 // recorded end offset.
-func (b broker) watchGrow(ctx context.Context, channel eventstore.ChannelID) error {
-	var before []eventstore.MessageID
+func (b broker) watchGrow(ctx context.Context, channel domain.ChannelID) error {
+	var before []domain.MessageID
 	for ctx.Err() == nil {
 		var (
-			now []eventstore.MessageID
+			now []domain.MessageID
 			end int
 		)
 		err := b.pool.QueryRow(context.WithoutCancel(ctx), `
@@ -132,14 +132,14 @@ func TestG7RepeatableRead(t *testing.T) {
 		require.NoError(t, err)
 		b.publishTexts("s", "", "first")
 		_, err = b.PublishTx(ctx, tx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{message("", "late")}})
-		require.Equal(t, eventstore.Busy, refusal(t, err).Code)
+		require.Equal(t, domain.Busy, refusal(t, err).Code)
 		require.NoError(t, tx.Rollback(ctx))
 
 		tx, err = b.pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: level})
 		require.NoError(t, err)
 		res, err := b.PublishTx(ctx, tx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{message("", "in time")}})
 		require.NoError(t, err)
-		require.Equal(t, []eventstore.Offset{next + 1}, offsets(res))
+		require.Equal(t, []domain.Offset{next + 1}, offsets(res))
 		require.NoError(t, tx.Commit(ctx))
 	}
 	require.Equal(t, []string{"0 first ", "1 in time ", "2 first ", "3 in time "}, b.streamed("s"))

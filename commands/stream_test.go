@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -46,7 +47,7 @@ func (b broker) streamed(name string) []string {
 }
 
 // head returns the end of a stream, and how many bytes were published to it.
-func (b broker) head(name string) (next eventstore.Offset, bytes int64) {
+func (b broker) head(name string) (next domain.Offset, bytes int64) {
 	b.t.Helper()
 	require.NoError(b.t, b.pool.QueryRow(ctx, `
 		select h.next_offset, h.bytes from leat.stream_heads h
@@ -59,8 +60,8 @@ func message(key, payload string) commands.Message {
 	return commands.Message{RoutingKey: key, Payload: []byte(payload)}
 }
 
-func offsets(result commands.PublishResult) []eventstore.Offset {
-	out := make([]eventstore.Offset, len(result.Messages))
+func offsets(result commands.PublishResult) []domain.Offset {
+	out := make([]domain.Offset, len(result.Messages))
 	for i, m := range result.Messages {
 		out[i] = -1
 		if m.Offset != nil {
@@ -80,14 +81,14 @@ func TestStreamPublish(t *testing.T) {
 	for i, m := range []commands.Message{message("a", "one"), message("b", "two"), message("a", "")} {
 		res, err := b.Publish(ctx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{m}})
 		require.NoError(t, err)
-		require.Equal(t, []eventstore.Offset{eventstore.Offset(i)}, offsets(res))
+		require.Equal(t, []domain.Offset{domain.Offset(i)}, offsets(res))
 	}
 	res, err := b.Publish(ctx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{message("", "four"), message("k", "five")}})
 	require.NoError(t, err)
-	require.Equal(t, []eventstore.Offset{3, 4}, offsets(res))
+	require.Equal(t, []domain.Offset{3, 4}, offsets(res))
 	require.Equal(t, []string{"0 one a", "1 two b", "2  a", "3 four ", "4 five k"}, b.streamed("s"))
 	next, bytes := b.head("s")
-	require.Equal(t, eventstore.Offset(5), next)
+	require.Equal(t, domain.Offset(5), next)
 	require.EqualValues(t, 3+3+4+4, bytes)
 
 	res, err = b.Publish(ctx, commands.PublishRequest{Channel: "q", Messages: []commands.Message{message("", "x")}})
@@ -103,24 +104,24 @@ func TestStreamPublishTx(t *testing.T) {
 	b := serve(t, dbtest.Borrow(t), commands.Config{PublishWait: 300 * time.Millisecond})
 	b.stream("s", commands.PolicyPatch{})
 	b.stream("other", commands.PolicyPatch{})
-	publish := func(tx pgx.Tx, payload string) []eventstore.Offset {
+	publish := func(tx pgx.Tx, payload string) []domain.Offset {
 		res, err := b.PublishTx(ctx, tx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{message("", payload)}})
 		require.NoError(t, err)
 		return offsets(res)
 	}
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
-	require.Equal(t, []eventstore.Offset{0}, publish(tx, "lost"))
+	require.Equal(t, []domain.Offset{0}, publish(tx, "lost"))
 
 	_, err = b.Publish(ctx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{message("", "busy")}})
-	require.Equal(t, eventstore.Busy, refusal(t, err).Code)
+	require.Equal(t, domain.Busy, refusal(t, err).Code)
 	b.publishTexts("other", "", "not in the way")
 	require.NoError(t, tx.Rollback(ctx))
 
 	tx, err = b.pool.Begin(ctx)
 	require.NoError(t, err)
-	require.Equal(t, []eventstore.Offset{0}, publish(tx, "kept"))
-	require.Equal(t, []eventstore.Offset{1}, publish(tx, "too"))
+	require.Equal(t, []domain.Offset{0}, publish(tx, "kept"))
+	require.Equal(t, []domain.Offset{1}, publish(tx, "too"))
 	require.NoError(t, tx.Commit(ctx))
 	b.publishTexts("s", "", "after")
 	require.Equal(t, []string{"0 kept ", "1 too ", "2 after "}, b.streamed("s"))
@@ -139,14 +140,14 @@ func TestStreamBadInput(t *testing.T) {
 	} {
 		_, err := b.Publish(ctx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{message("", "fine"), m}})
 		e := refusal(t, err)
-		require.Equal(t, eventstore.InvalidField, e.Code)
+		require.Equal(t, domain.InvalidField, e.Code)
 		require.Equal(t, 1, e.Index)
 		require.Equal(t, field, e.Field)
 	}
 	res, err := b.Publish(ctx, commands.PublishRequest{Channel: "s", Partial: true, Messages: []commands.Message{{TTL: time.Hour}, message("", "fine")}})
 	require.NoError(t, err)
-	require.Equal(t, eventstore.InvalidField, res.Messages[0].Err.Code)
-	require.Equal(t, []eventstore.Offset{-1, 0}, offsets(res))
+	require.Equal(t, domain.InvalidField, res.Messages[0].Err.Code)
+	require.Equal(t, []domain.Offset{-1, 0}, offsets(res))
 
 	for field, options := range map[string]string{
 		"priority":  `priority => 1::smallint`,
@@ -155,18 +156,18 @@ func TestStreamBadInput(t *testing.T) {
 	} {
 		_, err := b.pool.Exec(ctx, `select leat.publish('s', 'x', `+options+`)`)
 		e := refusal(t, eventstore.FromPg(err))
-		require.Equal(t, eventstore.InvalidField, e.Code)
+		require.Equal(t, domain.InvalidField, e.Code)
 		require.Equal(t, field, e.Field)
 		require.Equal(t, 0, e.Index)
 	}
 	require.Equal(t, []string{"0 fine "}, b.streamed("s"))
 
 	_, err = b.Poll(ctx, commands.PollRequest{Queue: "s", Max: 1})
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 	require.ErrorContains(t, err, "it is a stream")
 	_, err = b.pool.Exec(ctx, `select * from leat.poll('s')`)
 	require.ErrorContains(t, err, "it is a stream")
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, eventstore.FromPg(err)).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, eventstore.FromPg(err)).Code)
 }
 
 func TestStreamDeclare(t *testing.T) {
@@ -185,9 +186,9 @@ func TestStreamDeclare(t *testing.T) {
 		Name: "s", Kind: spec.Stream, Policy: commands.PolicyPatch{Retention: commands.RetentionPatch{Bytes: new(int64(1))}},
 	})
 	require.Equal(t, "retention.bytes", refusal(t, err).Field)
-	require.Equal(t, eventstore.ChannelConflict, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelConflict, refusal(t, err).Code)
 	_, _, err = b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "s"})
-	require.Equal(t, eventstore.ChannelConflict, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelConflict, refusal(t, err).Code)
 
 	altered, err := b.AlterChannel(ctx, "", "s", commands.PolicyPatch{Retention: commands.RetentionPatch{Bytes: new(int64(5))}})
 	require.NoError(t, err)
@@ -210,7 +211,7 @@ func TestStreamDeclare(t *testing.T) {
 	} {
 		spec.Name = "bad"
 		_, _, err := b.DeclareChannel(ctx, "", spec)
-		require.Equal(t, eventstore.InvalidField, refusal(t, err).Code, field)
+		require.Equal(t, domain.InvalidField, refusal(t, err).Code, field)
 		require.Equal(t, field, refusal(t, err).Field)
 	}
 	b.declare("q", spec.Standard, commands.PolicyPatch{})
@@ -219,7 +220,7 @@ func TestStreamDeclare(t *testing.T) {
 		"q": {Retention: commands.RetentionPatch{Age: &age}},
 	} {
 		_, err := b.AlterChannel(ctx, "", name, patch)
-		require.Equal(t, eventstore.InvalidField, refusal(t, err).Code)
+		require.Equal(t, domain.InvalidField, refusal(t, err).Code)
 		require.Contains(t, []string{"maxDeliveries", "retention.age"}, refusal(t, err).Field)
 	}
 }
@@ -233,12 +234,12 @@ func TestStreamDelete(t *testing.T) {
 	_, err := b.pool.Exec(ctx, `with p as (insert into leat.points values ($1, 'p', 1, now(), 1) returning channel_id, name)
 		insert into leat.point_cursors select channel_id, name, 0, 0, now() from p`, first.ID)
 	require.NoError(t, err)
-	require.Equal(t, eventstore.ChannelNotEmpty, refusal(t, b.DeleteChannel(ctx, "", "s", false)).Code)
+	require.Equal(t, domain.ChannelNotEmpty, refusal(t, b.DeleteChannel(ctx, "", "s", false)).Code)
 	require.NoError(t, b.DeleteChannel(ctx, "", "s", true))
 	require.Equal(t, []string{"0"}, texts(t, b.pool, `select (select count(*) from leat.streams) + (select count(*) from leat.stream_heads)
 		+ (select count(*) from leat.points) + (select count(*) from leat.point_cursors)`))
 	_, err = b.Publish(ctx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{{}}})
-	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
+	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 
 	second := b.stream("s", commands.PolicyPatch{})
 	require.Greater(t, second.Epoch, first.Epoch)
@@ -257,15 +258,15 @@ func TestStreamDedup(t *testing.T) {
 	two := commands.Message{Payload: []byte("2"), DedupID: "2"}
 	res, err := b.Publish(ctx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{message("", "0"), one}})
 	require.NoError(t, err)
-	require.Equal(t, []eventstore.Offset{0, 1}, offsets(res))
+	require.Equal(t, []domain.Offset{0, 1}, offsets(res))
 	res, err = b.Publish(ctx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{two, one, two, message("", "3")}})
 	require.NoError(t, err)
-	require.Equal(t, []eventstore.Offset{2, 1, 2, 3}, offsets(res))
+	require.Equal(t, []domain.Offset{2, 1, 2, 3}, offsets(res))
 	require.True(t, res.Messages[1].Duplicate)
 	require.True(t, res.Messages[2].Duplicate)
 	two.Payload = []byte("other")
 	_, err = b.Publish(ctx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{message("", "4"), two}})
-	require.Equal(t, eventstore.DedupConflict, refusal(t, err).Code)
+	require.Equal(t, domain.DedupConflict, refusal(t, err).Code)
 	require.Equal(t, []string{"0 0 ", "1 1 ", "2 2 ", "3 3 "}, b.streamed("s"))
 }
 
@@ -291,7 +292,7 @@ func TestStreamLinks(t *testing.T) {
 	b.publish("f", message("k", "6"), message("l", "7"))
 	res, err := b.Publish(ctx, commands.PublishRequest{Channel: "s", Messages: []commands.Message{message("", "8"), message("", "9")}})
 	require.NoError(t, err)
-	require.Equal(t, []eventstore.Offset{7, 8}, offsets(res))
+	require.Equal(t, []domain.Offset{7, 8}, offsets(res))
 	require.Equal(t, []string{"t"}, res.Messages[0].RoutedTo[1:])
 	want := []string{"0 1 a", "1 2 a", "2 3 a", "3 4 b", "4 5 a", "5 6 k", "6 7 l", "7 8 ", "8 9 "}
 	require.Equal(t, want, b.streamed("s"))
@@ -363,14 +364,14 @@ func TestStreamOrderLost(t *testing.T) {
 	b.link("s", "f", spec.Match{})
 	for _, target := range []string{"s", "x"} {
 		_, _, err := b.DeclareLink(ctx, "", spec.LinkSpec{Source: "q", Target: target})
-		require.Equal(t, eventstore.OrderLost, refusal(t, err).Code)
+		require.Equal(t, domain.OrderLost, refusal(t, err).Code)
 		require.ErrorContains(t, err, "q -> ")
 		_, err = b.AlterChannel(ctx, "", "q", commands.PolicyPatch{DeadLetterTo: &target})
-		require.Equal(t, eventstore.OrderLost, refusal(t, err).Code)
+		require.Equal(t, domain.OrderLost, refusal(t, err).Code)
 		require.Equal(t, "deadLetterTo", refusal(t, err).Field)
 	}
 	_, _, err := b.DeclareLink(ctx, "", spec.LinkSpec{Source: "f", Target: "s"})
-	require.Equal(t, eventstore.LinkCycle, refusal(t, err).Code)
+	require.Equal(t, domain.LinkCycle, refusal(t, err).Code)
 }
 
 // Dead letters may be redriven to a stream.

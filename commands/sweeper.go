@@ -12,6 +12,7 @@ import (
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -31,7 +32,7 @@ type Sweeper struct {
 	Tasks  *eventstore.Tasks
 	Logger *slog.Logger // used only if Tasks is nil
 	// Wake gets the channels that have new messages to deliver. It may be nil.
-	Wake func(channels ...eventstore.ChannelID)
+	Wake func(channels ...domain.ChannelID)
 
 	alarm     *core.Alarm
 	grace     outageGrace
@@ -95,13 +96,13 @@ type sweepCall struct {
 	since, expiredBy time.Time // zero: no bound
 	scope            eventstore.Scope
 
-	channels     []eventstore.ChannelID
+	channels     []domain.ChannelID
 	untilDue     pgtype.Interval
 	more         bool
 	wasted       int64
 	backlog      pgtype.Timestamptz
 	began, ended time.Time
-	shortTTL     []eventstore.ChannelID
+	shortTTL     []domain.ChannelID
 }
 
 // sweep processes one batch of due messages, expired leases and expired messages, and returns the delay before the next

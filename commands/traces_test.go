@@ -11,7 +11,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -97,6 +97,6 @@ func TestDeduplicationIgnoresTraceHeaders(t *testing.T) {
 	for _, name := range []string{"b30", "my-baggage", "trace"} {
 		b.publish("q", message(name, "1"))
 		_, err := b.Publish(ctx, commands.PublishRequest{Channel: "q", Messages: []commands.Message{message(name, "2")}})
-		require.Equal(t, eventstore.DedupConflict, refusal(t, err).Code, name)
+		require.Equal(t, domain.DedupConflict, refusal(t, err).Code, name)
 	}
 }

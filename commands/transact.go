@@ -15,6 +15,7 @@ import (
 	"leat/commands/internal/publish"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Transaction is a set of publishes, acks and commits that is applied atomically.
@@ -47,7 +48,7 @@ type TransactionResult struct {
 func (b Broker) Transact(ctx context.Context, t Transaction) (result TransactionResult, err error) {
 	switch parts := len(t.Publish) + len(t.Ack) + len(t.Commit) + len(t.Cancel); {
 	case parts == 0:
-		return result, eventstore.NewError(eventstore.BatchEmpty, "The transaction has no publish, ack, commit or cancel.")
+		return result, domain.NewError(domain.BatchEmpty, "The transaction has no publish, ack, commit or cancel.")
 	case parts == 1 && len(t.Publish) == 1: // a lone publish can share a group commit
 		published, err := b.publisher.Publish(ctx, allOrNothing(t.Publish[0]))
 		return TransactionResult{Publish: []PublishResult{published}}, withFieldPrefix("publish", 0, err)
@@ -57,7 +58,7 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 		return result, err
 	}
 	defer leave()
-	queues := make([]eventstore.ChannelID, len(t.Cancel))
+	queues := make([]domain.ChannelID, len(t.Cancel))
 	for i, req := range t.Cancel {
 		if queues[i], err = b.checkCancel(ctx, req); err != nil {
 			return result, withFieldPrefix("cancel", i, err)
@@ -97,7 +98,7 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 func (b Broker) transactAlone(ctx context.Context, t Transaction, staged []*publish.Staged) (TransactionResult, error) {
 	for deadline := time.Now().Add(b.maxPublishLockWait); ; {
 		result, err := b.tryTransaction(ctx, t, staged)
-		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Now().After(deadline) {
+		if !errors.Is(err, &domain.Error{Code: domain.Busy}) || time.Now().After(deadline) {
 			return result, err
 		}
 		if err := b.env.Pause(ctx, 10*time.Millisecond); err != nil {
@@ -167,7 +168,7 @@ func allDuplicates(results []PublishResult) (repeated bool) {
 
 // writePublishes writes the publishes of a transaction. If all its messages are duplicates, it ignores a version conflict
 // from a request that only checks versions, because the versions matched when the messages were first stored.
-func writePublishes(ctx context.Context, tx pgx.Tx, requests []PublishRequest, staged []*publish.Staged, cause eventstore.MessageID) ([]PublishResult, error) {
+func writePublishes(ctx context.Context, tx pgx.Tx, requests []PublishRequest, staged []*publish.Staged, cause domain.MessageID) ([]PublishResult, error) {
 	var (
 		results  = make([]PublishResult, len(staged))
 		conflict error
@@ -175,7 +176,7 @@ func writePublishes(ctx context.Context, tx pgx.Tx, requests []PublishRequest, s
 	for _, i := range lockOrder(requests, staged) {
 		result, err := staged[i].Write(ctx, tx, cause)
 		switch err = withFieldPrefix("publish", i, stmt.NotExecuted(err)); {
-		case len(requests[i].Messages) == 0 && errors.Is(err, &eventstore.Error{Code: eventstore.VersionConflict}):
+		case len(requests[i].Messages) == 0 && errors.Is(err, &domain.Error{Code: domain.VersionConflict}):
 			conflict = cmp.Or(conflict, err)
 		case err != nil:
 			return nil, err
@@ -200,11 +201,11 @@ select coalesce((select m.message_id from leat.channels c, leat_core.stream_mess
 
 // inferCause returns the default cause of a valid transaction's publishes: the message that it consumes. That is 0 if it does not
 // consume exactly one, or if the message is no longer in the log.
-func (t *Transaction) inferCause(ctx context.Context, db stmt.Querier) (cause eventstore.MessageID, err error) {
+func (t *Transaction) inferCause(ctx context.Context, db stmt.Querier) (cause domain.MessageID, err error) {
 	switch {
 	case t.NoAutoCause || len(t.Publish) == 0 || len(t.Ack)+len(t.Commit) != 1:
 	case len(t.Ack) == 1 && len(t.Ack[0].Receipts) == 1:
-		receipt, err := eventstore.ParseReceipt(t.Ack[0].Receipts[0])
+		receipt, err := domain.ParseReceipt(t.Ack[0].Receipts[0])
 		return receipt.Message, err
 	case len(t.Commit) == 1 && t.Commit[0].From == t.Commit[0].Last.Offset:
 		err = stmt.QueryRow(ctx, db, messageAtOffsetSQL, []any{t.Commit[0].Stream, t.Commit[0].From}, &cause)
@@ -220,10 +221,10 @@ func (b Broker) applyAcksAndCommits(ctx context.Context, tx pgx.Tx, t Transactio
 		}
 		if len(acked.Failed) > 0 {
 			f := acked.Failed[0]
-			return in, withFieldPrefix("ack", i, eventstore.NewError(f.Code, "Receipt %s: %s", f.Receipt, f.Message))
+			return in, withFieldPrefix("ack", i, domain.NewError(f.Code, "Receipt %s: %s", f.Receipt, f.Message))
 		}
 		if acked.AlreadySettled > 0 {
-			in.alreadyAppliedErr = withFieldPrefix("ack", i, eventstore.NewError(eventstore.AlreadySettled, "Some of the messages were acknowledged before."))
+			in.alreadyAppliedErr = withFieldPrefix("ack", i, domain.NewError(domain.AlreadySettled, "Some of the messages were acknowledged before."))
 		}
 		in.newlyApplied = in.newlyApplied || acked.Settled > 0
 		in.afterCommit = append(in.afterCommit, committed)
@@ -237,7 +238,7 @@ func (b Broker) applyAcksAndCommits(ctx context.Context, tx pgx.Tx, t Transactio
 			return in, withFieldPrefix("commit", i, err)
 		}
 		if !moved {
-			in.alreadyAppliedErr = withFieldPrefix("commit", i, eventstore.NewError(eventstore.PointMoved, "The offsets were committed before."))
+			in.alreadyAppliedErr = withFieldPrefix("commit", i, domain.NewError(domain.PointMoved, "The offsets were committed before."))
 		}
 		in.newlyApplied = in.newlyApplied || moved
 	}
@@ -263,7 +264,7 @@ func lockOrder(requests []PublishRequest, staged []*publish.Staged) []int {
 
 // withFieldPrefix prefixes an error's field names with the part of the transaction, such as publish[0].
 func withFieldPrefix(list string, i int, err error) error {
-	e, ok := errors.AsType[*eventstore.Error](err)
+	e, ok := errors.AsType[*domain.Error](err)
 	if !ok {
 		return err
 	}

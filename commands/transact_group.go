@@ -14,6 +14,7 @@ import (
 	"leat/commands/internal/publish"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // groupMember is a Transaction that shares a round trip and a commit with others.
@@ -25,7 +26,7 @@ type groupMember struct {
 	acks      []*deliver.StagedAck
 	commits   []*stagedCommit
 	publishes []*publish.Staged
-	cause     eventstore.MessageID
+	cause     domain.MessageID
 	items     int
 	bytes     int
 

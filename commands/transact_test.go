@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -71,15 +71,15 @@ func TestG3G8TransactionsShareACommitAndFailAlone(t *testing.T) {
 		first, once := commands.Message{RoutingKey: "k", ExpectedVersion: new(int64(0))}, commands.Message{DedupID: "once"}
 		cases := []struct {
 			commands.Transaction
-			code eventstore.Code
+			code domain.Code
 		}{
 			{forward("ok0", in[0], plain, "small", "out"), ""},
-			{forward("stale", stale, plain, "out"), eventstore.ReceiptUnknown},
+			{forward("stale", stale, plain, "out"), domain.ReceiptUnknown},
 			{forward("ok1", in[1], first, "versions"), ""},
-			{forward("version", in[2], first, "versions"), eventstore.VersionConflict},
+			{forward("version", in[2], first, "versions"), domain.VersionConflict},
 			{forward("ok3", in[3], once, "out"), ""},
-			{forward("dedup", in[4], once, "out"), eventstore.DedupConflict},
-			{forward("full", in[5], plain, "out", "small"), eventstore.QueueFull},
+			{forward("dedup", in[4], once, "out"), domain.DedupConflict},
+			{forward("full", in[5], plain, "out", "small"), domain.QueueFull},
 			{forward("ok6", in[6], plain, "out"), ""},
 			{forward("repeat", in[6], plain, "out"), ""},
 		}
@@ -101,7 +101,7 @@ func TestG3G8TransactionsShareACommitAndFailAlone(t *testing.T) {
 		require.Equal(t, []string{`"ok0"`, `"ok3"`, `"ok6"`}, payloads(out))
 		require.Equal(t, results[0].Publish[1].Messages[0].MessageID, out[0].MessageID)
 		for i, n := range []int{0, 3, 6} {
-			require.Equal(t, []eventstore.MessageID{in[n].MessageID}, out[i].CausedBy)
+			require.Equal(t, []domain.MessageID{in[n].MessageID}, out[i].CausedBy)
 			require.Equal(t, []string{fmt.Sprint("ok", n), fmt.Sprint("ok", n)}, texts(t, b.pool, `
 				select actor from leat.events where position = $1 or kind = 'message.acked' and $2 = any (message_ids)`, out[i].MessageID, in[n].MessageID))
 		}
@@ -151,13 +151,13 @@ func TestPointCommitsShareACommit(t *testing.T) {
 	ids := b.publish("s", commands.Message{Payload: []byte("0")}, commands.Message{Payload: []byte("1")})
 	exec(t, b.pool, `select leat.create_point('s', p) from unnest(array['a', 'b', 'c']) p`)
 	results := make([]commands.TransactionResult, 5)
-	commit := func(n int, actor, point string, offset eventstore.Offset) func() error {
+	commit := func(n int, actor, point string, offset domain.Offset) func() error {
 		tx := forward(actor, commands.Delivery{}, commands.Message{}, []string{"via", "out"}[offset])
-		tx.Ack, tx.Commit = nil, []commands.PointCommit{{Stream: "s", Point: point, Actor: actor, From: offset, Last: eventstore.StreamPosition{Offset: offset}}}
+		tx.Ack, tx.Commit = nil, []commands.PointCommit{{Stream: "s", Point: point, Actor: actor, From: offset, Last: domain.StreamPosition{Offset: offset}}}
 		return b.transacting(tx, &results[n])
 	}
 	errs := together(t, b.HoldTransactions, commit(0, "ok0", "b", 0), commit(1, "ok1", "b", 1), commit(2, "ahead", "c", 1), commit(3, "ok2", "a", 0), commit(4, "repeat", "a", 0))
-	require.Equal(t, eventstore.PointMoved, refusal(t, errs[2]).Code)
+	require.Equal(t, domain.PointMoved, refusal(t, errs[2]).Code)
 	require.Equal(t, []error{nil, nil, errs[2], nil, nil}, errs)
 	require.True(t, results[4].Duplicate)
 	require.Equal(t, 1, b.commitsBy("^ok"))
@@ -165,7 +165,7 @@ func TestPointCommitsShareACommit(t *testing.T) {
 	out := b.receive("out", 3)
 	require.Equal(t, []string{`"ok0"`, `"ok2"`, `"ok1"`}, payloads(out))
 	for i, d := range out {
-		require.Equal(t, []eventstore.MessageID{ids[i/2]}, d.CausedBy)
+		require.Equal(t, []domain.MessageID{ids[i/2]}, d.CausedBy)
 	}
 }
 

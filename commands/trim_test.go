@@ -9,12 +9,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
 // kept returns the first offset of a stream, and how many messages were trimmed.
-func (b broker) kept(name string) (first eventstore.Offset, trimmed int64) {
+func (b broker) kept(name string) (first domain.Offset, trimmed int64) {
 	b.t.Helper()
 	require.NoError(b.t, b.pool.QueryRow(ctx, `
 		select s.first_offset, s.first_bytes from leat.streams s
@@ -24,7 +24,7 @@ func (b broker) kept(name string) (first eventstore.Offset, trimmed int64) {
 }
 
 // waitKept trims streams until one of them begins at an offset.
-func (b broker) waitKept(name string, want eventstore.Offset) {
+func (b broker) waitKept(name string, want domain.Offset) {
 	b.t.Helper()
 	require.Eventually(b.t, func() bool {
 		if b.tasks != nil {
@@ -64,7 +64,7 @@ func TestStreamRetention(t *testing.T) {
 	b.waitKept("messages", 3)
 	b.verify()
 	require.NoError(t, b.DeleteChannel(ctx, "", "all", true))
-	require.Equal(t, eventstore.ChannelNotEmpty, refusal(t, b.DeleteChannel(ctx, "", "both", false)).Code)
+	require.Equal(t, domain.ChannelNotEmpty, refusal(t, b.DeleteChannel(ctx, "", "both", false)).Code)
 }
 
 func TestStreamRetentionByAge(t *testing.T) {

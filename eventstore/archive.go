@@ -7,20 +7,21 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 )
 
 // ArchivedRange is the data of a log.archived event: a file of an archive holds the events from From to To. The range
 // never splits a seal (a range of events in the log's hash chain).
 type ArchivedRange struct {
-	From   Position `json:"from"`
-	To     Position `json:"to"`
-	Events int64    `json:"events"`
-	File   string   `json:"file"`
-	SHA256 Digest   `json:"sha256"` // the file's checksum
-	Digest Digest   `json:"digest"` // digest of the hash chain at position To
+	From   domain.Position `json:"from"`
+	To     domain.Position `json:"to"`
+	Events int64           `json:"events"`
+	File   string          `json:"file"`
+	SHA256 domain.Digest   `json:"sha256"` // the file's checksum
+	Digest domain.Digest   `json:"digest"` // digest of the hash chain at position To
 	// The file was rewritten to apply the erasures up to this position.
-	Erased Position `json:"erased,omitempty"`
+	Erased domain.Position `json:"erased,omitempty"`
 }
 
 const findArchiveSQL = `-- eventstore.findArchive
@@ -35,7 +36,7 @@ select leat_core.append('log.archived', null, $1, '{}', $2::jsonb || leat_core.l
 // archived, and later seals cover the file's checksum. It is idempotent. The range must end where a seal ends, and have
 // that seal's digest. For a file rewritten by an erasure, retention or a restore may have removed the seal from the
 // log.
-func (s *Store) NoteArchive(ctx context.Context, actor string, r ArchivedRange) (position Position, err error) {
+func (s *Store) NoteArchive(ctx context.Context, actor string, r ArchivedRange) (position domain.Position, err error) {
 	data, err := json.Marshal(r)
 	if err != nil {
 		return 0, err
@@ -43,13 +44,13 @@ func (s *Store) NoteArchive(ctx context.Context, actor string, r ArchivedRange) 
 	err = s.withIndexScans(ctx, func(tx pgx.Tx) error {
 		var digest *string
 		var left bool
-		var noted *Position
+		var noted *domain.Position
 		if err := tx.QueryRow(ctx, findArchiveSQL, r.To, string(data)).Scan(&digest, &left, &noted); err != nil {
 			return err
 		}
 		switch {
 		case (digest == nil || *digest != r.Digest.String()) && (!left || r.Erased == 0):
-			e := NewError(InvalidField, "must be the digest of the seal that ends at position %d", r.To)
+			e := domain.NewError(domain.InvalidField, "must be the digest of the seal that ends at position %d", r.To)
 			e.Field = "digest"
 			return e
 		case noted != nil:
@@ -67,7 +68,7 @@ func (s *Store) NoteArchive(ctx context.Context, actor string, r ArchivedRange) 
 
 // ErasureReceipt returns a statement that an erasure wrote the archive file with the given checksum, signed if the
 // store has a key (see evidence.Keys.Receipt). The file must have been recorded with NoteArchive.
-func (s *Store) ErasureReceipt(file Digest) (receipt string, err error) {
+func (s *Store) ErasureReceipt(file domain.Digest) (receipt string, err error) {
 	var keys evidence.Keys
 	if s.KeyFile != "" {
 		if keys, err = evidence.ReadKeys(s.KeyFile); err != nil {
@@ -102,7 +103,7 @@ func (s *Store) TakeOverArchive(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("take over from the original: %w", FromPg(err))
 	} else if done.RowsAffected() == 0 {
-		return NewError(NotFound, "There is nothing to take over: the database is no copy, and has no continuous archive.")
+		return domain.NewError(domain.NotFound, "There is nothing to take over: the database is no copy, and has no continuous archive.")
 	}
 	return nil
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/domain"
 )
 
 // Holder is a session, or a prepared transaction, that blocks other work.
@@ -70,7 +72,7 @@ limit 1`
 
 // OpenAppend returns the oldest open transaction that may have appended up to a position.
 // It returns nil if there is none.
-func (s *Store) OpenAppend(ctx context.Context, to Position) (*Holder, error) {
+func (s *Store) OpenAppend(ctx context.Context, to domain.Position) (*Holder, error) {
 	rows, err := s.pool.Query(ctx, oldestOpenAppendSQL, to)
 	if err != nil {
 		return nil, FromPg(err)

@@ -10,6 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/mod/sumdb/tlog"
+
+	"leat/eventstore/domain"
 )
 
 // canonicalColumns are the columns of the log, in the order in which unsaltedAlgorithm digests them.
@@ -78,12 +80,12 @@ limit $3`
 
 // readRange visits the events in (after, to] in order and in binary form, up to limit; 0 means no limit. A row is valid
 // only until the next visit. The transaction must come from withIndexScans.
-func readRange(ctx context.Context, tx pgx.Tx, after, to Position, limit int, visit func(row [][]byte) error) error {
+func readRange(ctx context.Context, tx pgx.Tx, after, to domain.Position, limit int, visit func(row [][]byte) error) error {
 	return queryRange(ctx, tx, readRangeSQL, columnCount, after, to, limit, visit)
 }
 
 // queryRange is readRange for any statement that ends with rangeClauses.
-func queryRange(ctx context.Context, tx pgx.Tx, sql string, columns int, after, to Position, limit int, visit func(row [][]byte) error) (err error) {
+func queryRange(ctx context.Context, tx pgx.Tx, sql string, columns int, after, to domain.Position, limit int, visit func(row [][]byte) error) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	params := [][]byte{[]byte(after.String()), []byte(to.String()), nil}
@@ -110,11 +112,11 @@ func queryRange(ctx context.Context, tx pgx.Tx, sql string, columns int, after, 
 }
 
 // positionOf reads the position of a row.
-func positionOf(row [][]byte) (Position, error) {
+func positionOf(row [][]byte) (domain.Position, error) {
 	if len(row[positionColumn]) != 8 {
 		return 0, fmt.Errorf("a position has %d bytes", len(row[positionColumn]))
 	}
-	return Position(binary.BigEndian.Uint64(row[positionColumn])), nil
+	return domain.Position(binary.BigEndian.Uint64(row[positionColumn])), nil
 }
 
 // hashBufferBytes is how many bytes are buffered before hashing, because hashing short pieces is slow.
@@ -182,7 +184,7 @@ func (h *eventHasher) flush() {
 }
 
 // sum returns the digest of the events since the last sum.
-func (h *eventHasher) sum() (d Digest) {
+func (h *eventHasher) sum() (d domain.Digest) {
 	h.flush()
 	h.hash.Sum(d[:0])
 	h.hash.Reset()

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/mod/sumdb/tlog"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 )
 
@@ -19,7 +20,7 @@ const (
 )
 
 // sealDigest computes the value that Digest must have.
-func sealDigest(s *Seal) Digest {
+func sealDigest(s *domain.Seal) domain.Digest {
 	text := append([]byte(s.Algorithm), 0)
 	text = append(text, s.Previous[:]...)
 	for _, n := range []int64{int64(s.From), int64(s.To), s.Events, s.Bytes, int64(len(s.Blocks))} {
@@ -37,8 +38,8 @@ func sealDigest(s *Seal) Digest {
 }
 
 // parseSeal reads the data of a log.sealed event.
-func parseSeal(data []byte) (Seal, error) {
-	var s Seal
+func parseSeal(data []byte) (domain.Seal, error) {
+	var s domain.Seal
 	decoder := json.NewDecoder(bytes.NewReader(data))
 	decoder.DisallowUnknownFields()
 	err := decoder.Decode(&s)
@@ -73,8 +74,8 @@ func (b *blockHasher) addLeaf(row [][]byte, leaf tlog.Hash) {
 }
 
 // finishBlock finishes the current hash chain block at the given position, returns it with its digest, and starts a new one.
-func (b *blockHasher) finishBlock(to Position) Block {
-	block := Block{To: to, Events: b.blockEvents, Digest: b.hasher.sum()}
+func (b *blockHasher) finishBlock(to domain.Position) domain.Block {
+	block := domain.Block{To: to, Events: b.blockEvents, Digest: b.hasher.sum()}
 	b.blockEvents = 0
 	return block
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 )
 
@@ -51,7 +52,7 @@ func (s *Store) signCheckpoint(ctx context.Context) error {
 func (s *Store) signCheckpointTx(ctx context.Context, tx pgx.Tx, keys evidence.Keys) error {
 	var (
 		c      evidence.Checkpoint
-		to     Position
+		to     domain.Position
 		root   []byte
 		stored string
 		origin *string
@@ -91,12 +92,12 @@ func (s *Store) signCheckpointTx(ctx context.Context, tx pgx.Tx, keys evidence.K
 
 // SignedCheckpoint is the log's latest signed Merkle tree head.
 type SignedCheckpoint struct {
-	Text        string   // in the format of C2SP; "" until there is an event to seal
-	To          Position // the last position that it covers
-	Digest      string   // of the seal that has its root; "" if there is none
-	Consistency [][]byte // RFC 6962 consistency proof from the size that was asked for
-	SinceTo     Position // the last position covered by the older tree of the consistency proof
-	Keys        []string // this broker's public keys; if there is a checkpoint, also listed under the log's name
+	Text        string          // in the format of C2SP; "" until there is an event to seal
+	To          domain.Position // the last position that it covers
+	Digest      string          // of the seal that has its root; "" if there is none
+	Consistency [][]byte        // RFC 6962 consistency proof from the size that was asked for
+	SinceTo     domain.Position // the last position covered by the older tree of the consistency proof
+	Keys        []string        // this broker's public keys; if there is a checkpoint, also listed under the log's name
 
 	parsed evidence.Checkpoint
 }
@@ -120,13 +121,13 @@ func lastCheckpoint(ctx context.Context, db poolOrTx) (c SignedCheckpoint, err e
 }
 
 // SignedTo returns the last position that a signed checkpoint covers, or 0.
-func (s *Store) SignedTo(ctx context.Context) (Position, error) {
+func (s *Store) SignedTo(ctx context.Context) (domain.Position, error) {
 	c, err := lastCheckpoint(ctx, s.pool)
 	return c.To, FromPg(err)
 }
 
 func noCheckpointError() error {
-	return NewError(NotFound, "No signed checkpoint covers this. Run leat signing-key create FILE, and start the broker with --signing-key FILE --seal 1m.")
+	return domain.NewError(domain.NotFound, "No signed checkpoint covers this. Run leat signing-key create FILE, and start the broker with --signing-key FILE --seal 1m.")
 }
 
 // Checkpoint returns the last signed checkpoint. If since is the size of an older one, the result

@@ -13,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 )
 
@@ -29,21 +30,21 @@ type compaction struct {
 
 	uncheckedRanges []string // multiranges of the positions whose archive files must be checked first
 
-	segments              []expiredSegment // Merkle segments that change
-	neededResealPositions []Position       // log.resealed events that will be dropped, although kept events need them
-	erasureRecords        []tree.Stored    // contents of the dropped log.resealed events, to be appended again
+	segments              []expiredSegment  // Merkle segments that change
+	neededResealPositions []domain.Position // log.resealed events that will be dropped, although kept events need them
+	erasureRecords        []tree.Stored     // contents of the dropped log.resealed events, to be appended again
 }
 
 // replacementPartition describes a compacted partition to build: its position range and the events that it keeps. It is a row of
 // leat_core.plan_compaction.
 type replacementPartition struct {
-	Low, High Position
+	Low, High domain.Position
 	Positions []int64 // positions of the events to keep, in order
 	Forgotten *string
 }
 
 // keepsAnyInRange reports whether the compaction keeps any event between from and to.
-func (r *replacementPartition) keepsAnyInRange(from, to Position) bool {
+func (r *replacementPartition) keepsAnyInRange(from, to domain.Position) bool {
 	i, _ := slices.BinarySearch(r.Positions, int64(from))
 	return i < len(r.Positions) && r.Positions[i] <= int64(to)
 }
@@ -95,17 +96,17 @@ func (c *compaction) plan(ctx context.Context) error {
 		return cmp.Or(err, errNoCompaction)
 	}
 	c.nextDrop.Forgotten = c.replacements[0].Forgotten
-	c.nextDrop.Kept = slices.DeleteFunc(slices.Clone(c.previousDrop.Kept), func(b Block) bool { return c.replacesPartitionOf(b.To) })
+	c.nextDrop.Kept = slices.DeleteFunc(slices.Clone(c.previousDrop.Kept), func(b domain.Block) bool { return c.replacesPartitionOf(b.To) })
 	return nil
 }
 
-func (c *compaction) replacesPartitionOf(p Position) bool {
+func (c *compaction) replacesPartitionOf(p domain.Position) bool {
 	return slices.ContainsFunc(c.replacements, func(r replacementPartition) bool { return p >= r.Low && p < r.High })
 }
 
-func (c *compaction) keepsAnyInRange(from, to Position) bool {
+func (c *compaction) keepsAnyInRange(from, to domain.Position) bool {
 	return slices.ContainsFunc(c.replacements, func(r replacementPartition) bool { return r.keepsAnyInRange(from, to) }) ||
-		slices.ContainsFunc(c.neededResealPositions, func(p Position) bool { return p >= from && p <= to })
+		slices.ContainsFunc(c.neededResealPositions, func(p domain.Position) bool { return p >= from && p <= to })
 }
 
 // verify checks the events to copy against their current digests, so that the new digests cannot hide tampering.
@@ -127,7 +128,7 @@ func (c *compaction) verify(ctx context.Context) error {
 			return err
 		}
 		if check.End == check.Begin {
-			check.addFault(ChainFault{From: check.End.To + 1, To: c.nextDrop.To, Detail: "they have no valid seal"})
+			check.addFault(domain.ChainFault{From: check.End.To + 1, To: c.nextDrop.To, Detail: "they have no valid seal"})
 			break
 		}
 	}
@@ -160,8 +161,8 @@ func (c *compaction) mergedPartitions() (tables []replacementPartition) {
 	return tables
 }
 
-func (c *compaction) keepsPartitionBetween(low, high Position) bool {
-	return slices.ContainsFunc(c.state.Partitions, func(p LogPartition) bool { return p.Low >= low && p.Low < high && !c.replacesPartitionOf(p.Low) })
+func (c *compaction) keepsPartitionBetween(low, high domain.Position) bool {
+	return slices.ContainsFunc(c.state.Partitions, func(p domain.LogPartition) bool { return p.Low >= low && p.Low < high && !c.replacesPartitionOf(p.Low) })
 }
 
 func (c *compaction) stagePartitions(ctx context.Context) error {
@@ -173,7 +174,7 @@ func (c *compaction) stagePartitions(ctx context.Context) error {
 			return err
 		}
 	}
-	slices.SortFunc(c.nextDrop.Kept, func(a, b Block) int { return cmp.Compare(a.To, b.To) })
+	slices.SortFunc(c.nextDrop.Kept, func(a, b domain.Block) int { return cmp.Compare(a.To, b.To) })
 	return nil
 }
 
@@ -194,7 +195,7 @@ func (c *compaction) stagePartition(ctx context.Context, part replacementPartiti
 	}
 	var b blockHasher
 	for rest := part.Positions; len(rest) > 0; {
-		var last Position
+		var last domain.Position
 		err := c.copyEvents(ctx, table, rest[:min(len(rest), maxEventsPerBlock)], func(row [][]byte) (err error) {
 			if last, err = positionOf(row); err != nil || int64(last) != rest[0] {
 				return cmp.Or(err, fmt.Errorf("event %d is missing", rest[0]))
@@ -204,7 +205,7 @@ func (c *compaction) stagePartition(ctx context.Context, part replacementPartiti
 			// Avoid ending a hash chain block inside a Merkle tree segment: archive files are split at block
 			// boundaries, and must contain whole segments.
 			s := d.segments.At(last)
-			if len(rest) == 0 || (b.blockEvents >= maxEventsPerSeal || b.totalBytes >= maxBytesPerSeal) && (s == nil || Position(rest[0]) > s.To) {
+			if len(rest) == 0 || (b.blockEvents >= maxEventsPerSeal || b.totalBytes >= maxBytesPerSeal) && (s == nil || domain.Position(rest[0]) > s.To) {
 				c.nextDrop.Kept = append(c.nextDrop.Kept, b.finishBlock(last))
 				b.totalBytes = 0
 			}
@@ -299,7 +300,7 @@ func (c *compaction) swapPartitions(ctx context.Context) error {
 		return fmt.Errorf("wait for seals and verifications: %w", err)
 	}
 	return withExclusiveLock(ctx, c.tx, retentionLockWait, tables, func(tx pgx.Tx) error {
-		var event *Position
+		var event *domain.Position
 		if err := tx.QueryRow(ctx, dropLogSQL, c.nextDrop.To, c.state.settledBeforePins, lows, string(data), base).Scan(&event); err != nil || event == nil {
 			return cmp.Or(err, errNoCompaction)
 		}

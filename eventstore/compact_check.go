@@ -6,6 +6,8 @@ import (
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/domain"
 )
 
 // errArchiveUnchecked means that a compaction has to wait for a check of the continuous archive. It would drop events that an
@@ -62,7 +64,7 @@ func (r *Retention) requestArchiveChecks(ctx context.Context, c *compaction) err
 }
 
 // checkArchiveAndCompact runs one compaction. If this broker archives, it also runs the checks that the compaction waits for.
-func (r *Retention) checkArchiveAndCompact(ctx context.Context) (Position, error) {
+func (r *Retention) checkArchiveAndCompact(ctx context.Context) (domain.Position, error) {
 	checker := r.Store.ArchiveChecker
 	to, err := r.compactOnce(ctx, checker != nil)
 	for errors.Is(err, errArchiveUnchecked) {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -144,7 +145,7 @@ func TestCompactionAndTampering_Long(t *testing.T) {
 		c.expire()
 		c.tamper(`update leat.events set payload = 'D' where payload = 'd'`)
 		kinds, _ := c.faults()
-		require.Equal(t, []eventstore.FaultKind{eventstore.FaultChanged}, kinds)
+		require.Equal(t, []domain.FaultKind{domain.FaultChanged}, kinds)
 		_, err := c.retention().Drop(t.Context())
 		require.ErrorContains(t, err, "differ from their seal")
 		c.tamper(`update leat.events set payload = 'd' where payload = 'D'`)
@@ -154,7 +155,7 @@ func TestCompactionAndTampering_Long(t *testing.T) {
 	require.ErrorContains(t, err, "append-only")
 	c.exec(`drop table leat.events_1`)
 	kinds, _ := c.faults()
-	require.Equal(t, []eventstore.FaultKind{eventstore.FaultRemoved}, kinds)
+	require.Equal(t, []domain.FaultKind{domain.FaultRemoved}, kinds)
 }
 
 // On a log without seals, only the Merkle tree covers the events that retention kept. A change of one stops the next
@@ -192,7 +193,7 @@ func TestCompactionLeavesLittleWaste_Long(t *testing.T) {
 	c.exec(endPartitionSQL)
 	require.NotZero(t, c.drop()) // compact while the log has no hash chain yet
 	c.exec(`select leat.ack('q', array(select receipt from leat.poll('q', 1)))`)
-	require.NoError(t, c.redacting(eventstore.Position(c.number(`select max(message_id) from leat.queue_messages`)),
+	require.NoError(t, c.redacting(domain.Position(c.number(`select max(message_id) from leat.queue_messages`)),
 		`select leat_core.purge_erased(array[max(message_id)], 'test'), leat_core.erase_contents(array[max(message_id)], 'test', null) from leat.queue_messages`))
 	c.compact()
 	require.EqualValues(t, 51, c.kept())

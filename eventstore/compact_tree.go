@@ -7,13 +7,14 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 )
 
 // expiredSegment is a Merkle tree segment that still has events before the new beginning of the log.
 type expiredSegment struct {
-	From, To Position
-	Resealed []Position
+	From, To domain.Position
+	Resealed []domain.Position
 }
 
 const expiredSegmentsSQL = `-- eventstore.expiredSegments
@@ -30,7 +31,7 @@ func (c *compaction) planTree(ctx context.Context) error {
 	}
 	all, err := pgx.CollectRows(rows, pgx.RowToStructByPos[expiredSegment])
 	for _, s := range all {
-		lost := slices.DeleteFunc(s.Resealed, func(p Position) bool { return !c.replacesPartitionOf(p) })
+		lost := slices.DeleteFunc(s.Resealed, func(p domain.Position) bool { return !c.replacesPartitionOf(p) })
 		if !c.replacesPartitionOf(s.To) && len(lost) == 0 {
 			continue
 		}
@@ -74,14 +75,14 @@ func (c *compaction) pruneSegment(ctx context.Context, s *tree.Segment) error {
 		return nil
 	}
 	var (
-		kept   []Position
+		kept   []domain.Position
 		leaves []int64
 	)
 	for _, part := range c.replacements {
 		i, _ := slices.BinarySearch(part.Positions, int64(s.From))
 		for ; i < len(part.Positions) && part.Positions[i] <= int64(s.To); i++ {
-			if index, member := s.Index(Position(part.Positions[i])); member {
-				kept = append(kept, Position(part.Positions[i]))
+			if index, member := s.Index(domain.Position(part.Positions[i])); member {
+				kept = append(kept, domain.Position(part.Positions[i]))
 				leaves = append(leaves, index)
 			}
 		}
@@ -117,15 +118,15 @@ func (c *compaction) addKeptToTree(ctx context.Context) error {
 			return err
 		}
 		for chunk := range slices.Chunk(part.Positions, tree.MaxLeaves) {
-			positions := make([]Position, len(chunk))
+			positions := make([]domain.Position, len(chunk))
 			for i, p := range chunk {
-				positions[i] = Position(p)
+				positions[i] = domain.Position(p)
 			}
 			g := treeAppender{channelNames: names}
 			unused := blockHasher{}
 			err := g.begin(ctx, c.tx, positions[0])
 			if err == nil {
-				err = readEvents(ctx, c.tx, positions, func(_ Position, row [][]byte) error { g.add(&unused, row); return nil })
+				err = readEvents(ctx, c.tx, positions, func(_ domain.Position, row [][]byte) error { g.add(&unused, row); return nil })
 			}
 			if err == nil {
 				err = g.closeSegment(ctx, c.tx, positions[len(positions)-1])

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Events that retention keeps can still be proven after it drops the events around them, including those that recorded
@@ -19,10 +19,10 @@ func TestProofsSurviveRetention_Long(t *testing.T) {
 			c := newSmallLog(t)
 			_, trusted := signing(t, c.store)
 			c.exec(`select leat_core.declare_channel('busy', 'queue', 'standard', '{}', 'test')`)
-			var waiting []eventstore.Position
+			var waiting []domain.Position
 			for range 3 {
 				c.exec(`select leat.publish('busy', 'x') from generate_series(1, 21); select leat.ack('busy', array(select receipt from leat.poll('busy', 21)))`)
-				waiting = append(waiting, eventstore.Position(c.number(`select leat.publish('q', 'kept', routing_key => 'k', headers => '{"a": 1, "b": 2}')`)))
+				waiting = append(waiting, domain.Position(c.number(`select leat.publish('q', 'kept', routing_key => 'k', headers => '{"a": 1, "b": 2}')`)))
 			}
 			if !sealed {
 				c.exec(endPartitionSQL)

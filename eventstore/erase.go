@@ -6,6 +6,8 @@ import (
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/domain"
 )
 
 // contentDigests are the digests of an event's payload and headers; nil stands for null. The chain
@@ -34,10 +36,10 @@ func jsonbText(jsonb []byte) []byte {
 }
 
 // erasedMessages are erased messages, as the message.erased events describe them.
-type erasedMessages map[Position]erasedMessage
+type erasedMessages map[domain.Position]erasedMessage
 
 type erasedMessage struct {
-	erasedEventPosition Position // the message.erased event
+	erasedEventPosition domain.Position // the message.erased event
 	digests             contentDigests
 }
 
@@ -61,14 +63,14 @@ where e.message_ids[1] <= $2
 
 // readErasures returns the erased messages of a range of positions. No message of the range may
 // be erased between this call and the read of the range.
-func readErasures(ctx context.Context, tx pgx.Tx, after, to Position) (erasedMessages, error) {
+func readErasures(ctx context.Context, tx pgx.Tx, after, to domain.Position) (erasedMessages, error) {
 	rows, err := tx.Query(ctx, erasuresSQL, after, to)
 	if err != nil {
 		return nil, err
 	}
 	var (
 		all = erasedMessages{}
-		id  Position
+		id  domain.Position
 		one erasedMessage
 	)
 	_, err = pgx.ForEachRow(rows, []any{&id, &one.erasedEventPosition, &one.digests.payload, &one.digests.headers}, func() error {
@@ -81,7 +83,7 @@ func readErasures(ctx context.Context, tx pgx.Tx, after, to Position) (erasedMes
 
 // contentDigestsOf returns the digests of an event's payload and headers. For an erased message, they come from its
 // message.erased event, and fault reports any content that has been written in their place.
-func (all erasedMessages) contentDigestsOf(position Position, row [][]byte) (c contentDigests, fault string) {
+func (all erasedMessages) contentDigestsOf(position domain.Position, row [][]byte) (c contentDigests, fault string) {
 	gone, erased := all[position]
 	if !erased {
 		return contentDigestsOf(row), ""

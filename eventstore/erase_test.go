@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Hash chain seals from earlier releases still verify after payloads are erased, and verification still detects every
@@ -64,8 +64,8 @@ func TestChainAfterErasure_Long(t *testing.T) {
 	} {
 		c.tamper(change[0])
 		kinds, faults := c.faults()
-		require.Contains(t, kinds, eventstore.FaultChanged, what)
-		require.LessOrEqual(t, faults[0].From, eventstore.Position(9), what)
+		require.Contains(t, kinds, domain.FaultChanged, what)
+		require.LessOrEqual(t, faults[0].From, domain.Position(9), what)
 		c.tamper(change[1])
 		require.Empty(t, c.verify(nil).Faults, "undone: %s", what)
 	}
@@ -81,7 +81,7 @@ func TestSealWaitsForErasure(t *testing.T) {
 	require.NoError(t, err)
 	_, err = erasing.Exec(t.Context(), `select pg_advisory_xact_lock(leat_core.lock_class('erase'), 1)`)
 	require.NoError(t, err)
-	sealed := make(chan *eventstore.Seal, 1)
+	sealed := make(chan *domain.Seal, 1)
 	go func() {
 		seal, err := c.store.Seal(context.Background(), 0)
 		assert.NoError(t, err)

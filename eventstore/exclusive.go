@@ -8,6 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"leat/eventstore/domain"
 )
 
 // A pending ACCESS EXCLUSIVE lock blocks all later transactions, so it is requested only when it can be granted almost
@@ -72,7 +74,7 @@ func tablesInUseError(ctx context.Context, pool poolOrTx, open []*tableLockHolde
 	}
 	h.PID = open[oldest].PID
 	h.Database = open[oldest].Database
-	e := NewError(Busy, "An open transaction uses %s: %s. End it, or wait longer.", open[oldest].Table, &h)
+	e := domain.NewError(domain.Busy, "An open transaction uses %s: %s. End it, or wait longer.", open[oldest].Table, &h)
 	e.RetryAfter = retryAfterBusy
 	return e
 }
@@ -105,7 +107,7 @@ func withExclusiveLock(ctx context.Context, pool poolOrTx, wait time.Duration, t
 			}
 			return do(tx)
 		})
-		if !errors.Is(FromPg(err), &Error{Code: Busy}) {
+		if !errors.Is(FromPg(err), &domain.Error{Code: domain.Busy}) {
 			return err
 		}
 		if time.Now().After(end) {

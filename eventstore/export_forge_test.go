@@ -4,17 +4,19 @@ import (
 	"context"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/domain"
 )
 
 // RedigestLastSeal returns the last seal as a forger would compute it from the events that are there now.
-func (s *Store) RedigestLastSeal(ctx context.Context) (*Seal, error) {
+func (s *Store) RedigestLastSeal(ctx context.Context) (*domain.Seal, error) {
 	seal, _, err := s.LastSeal(ctx)
 	if err != nil {
 		return nil, err
 	}
 	return seal, s.withIndexScans(ctx, func(tx pgx.Tx) (err error) {
 		var check chainCheck
-		seal.Blocks, err = check.verifyBlocks(ctx, tx, blocksOf([]Seal{*seal}))
+		seal.Blocks, err = check.verifyBlocks(ctx, tx, blocksOf([]domain.Seal{*seal}))
 		seal.Events = check.Events
 		seal.Digest = sealDigest(seal)
 		return err
@@ -22,7 +24,7 @@ func (s *Store) RedigestLastSeal(ctx context.Context) (*Seal, error) {
 }
 
 // PruneLastSegment reduces the last Merkle tree segment to the given events, as retention does.
-func (s *Store) PruneLastSegment(ctx context.Context, keep ...Position) error {
+func (s *Store) PruneLastSegment(ctx context.Context, keep ...domain.Position) error {
 	return s.withIndexScans(ctx, func(tx pgx.Tx) error {
 		list, err := querySegments(ctx, tx, lastSegmentSQL)
 		if err != nil {
@@ -41,7 +43,7 @@ func (s *Store) PruneLastSegment(ctx context.Context, keep ...Position) error {
 }
 
 // PartitionsHeld verifies the first page of the chain, and counts the partitions that its transaction then has locked.
-func (s *Store) PartitionsHeld(ctx context.Context) (page ChainPage, n int, err error) {
+func (s *Store) PartitionsHeld(ctx context.Context) (page domain.ChainPage, n int, err error) {
 	err = s.withRepeatableRead(ctx, func(tx pgx.Tx) error {
 		if err := (*chainCheck)(&page).verifyPage(ctx, tx, nil); err != nil {
 			return err

@@ -4,6 +4,8 @@ import (
 	"context"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/domain"
 )
 
 // Statements returns all SQL statements of the package.
@@ -31,8 +33,8 @@ func (s *Store) ScanUntil(ctx context.Context, done <-chan struct{}) error {
 const CanonicalColumns = canonicalColumns
 
 // SealUnsalted seals the whole log as earlier releases did.
-func (s *Store) SealUnsalted(ctx context.Context) (*Seal, error) {
-	seal := &Seal{From: 1, Algorithm: unsaltedAlgorithm}
+func (s *Store) SealUnsalted(ctx context.Context) (*domain.Seal, error) {
+	seal := &domain.Seal{From: 1, Algorithm: unsaltedAlgorithm}
 	last, _, err := s.LastSeal(ctx)
 	if err != nil {
 		return nil, err

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -91,7 +92,7 @@ func (f *FailingChannels) Check(ctx context.Context, pool *pgxpool.Pool, runErr 
 
 // mayBeChannelError leaves out outages, timeouts and conflicts, which more statements would only make worse.
 func mayBeChannelError(err error) bool {
-	if e, ok := errors.AsType[*Error](FromPg(err)); ok && e.Code.Temporary() {
+	if e, ok := errors.AsType[*domain.Error](FromPg(err)); ok && e.Code.Temporary() {
 		return false
 	}
 	_, fromDatabase := errors.AsType[*pgconn.PgError](err)

@@ -8,6 +8,8 @@ import (
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/domain"
 )
 
 // In schema format 1, the hash chain covered payloads and headers directly rather than their digests, and some event
@@ -26,7 +28,7 @@ func (b *blockHasher) addFormat1(row [][]byte) {
 	} else if bytes.HasPrefix(jsonbText(row[dataColumn]), []byte(`{"to":`)) {
 		// Format 1 hashed a redrive as message.recovered. Swap the two kinds rather than merge them, so that tampering
 		// that turns one into the other still changes the digest.
-		switch Kind(row[kindColumn]) {
+		switch domain.Kind(row[kindColumn]) {
 		case MessageRedriven:
 			old[kindColumn] = []byte(MessageRecovered)
 		case MessageRecovered:
@@ -38,8 +40,8 @@ func (b *blockHasher) addFormat1(row [][]byte) {
 
 // resealedData is the data of a log.resealed event.
 type resealedData struct {
-	Seal   Position `json:"seal"` // the last log.sealed event that it covers
-	Blocks []Block  `json:"blocks"`
+	Seal   domain.Position `json:"seal"` // the last log.sealed event that it covers
+	Blocks []domain.Block  `json:"blocks"`
 }
 
 const resealedBlockSQL = `-- eventstore.resealedBlock
@@ -58,7 +60,7 @@ where (b.block ->> 'to')::bigint = $3`
 // markFormat1 marks the hash chain blocks that must be verified with the hashing of format 1. If such a block contains
 // an erased message, it uses the newer digest from its log.resealed event instead.
 func markFormat1(ctx context.Context, tx pgx.Tx, blocks []sealedBlock, erased erasedMessages) error {
-	var end Position
+	var end domain.Position
 	if err := tx.QueryRow(ctx, format1EndSQL).Scan(&end); err != nil {
 		return err
 	}
@@ -67,7 +69,7 @@ func markFormat1(ctx context.Context, tx pgx.Tx, blocks []sealedBlock, erased er
 		if b.format1 = b.sealPosition <= end; !b.format1 || !erased.anyInRange(b.from, b.To) {
 			continue
 		}
-		var current Block
+		var current domain.Block
 		switch err := tx.QueryRow(ctx, resealedBlockSQL, end, b.sealPosition, b.To).Scan(&current); {
 		case err == nil:
 			b.format1 = false
@@ -79,7 +81,7 @@ func markFormat1(ctx context.Context, tx pgx.Tx, blocks []sealedBlock, erased er
 	return nil
 }
 
-func (all erasedMessages) anyInRange(from, to Position) bool {
+func (all erasedMessages) anyInRange(from, to domain.Position) bool {
 	for position := range all {
 		if position >= from && position <= to {
 			return true
@@ -132,14 +134,14 @@ func resealTx(ctx context.Context, tx pgx.Tx) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	seals, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (s Seal, err error) {
+	seals, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (s domain.Seal, err error) {
 		err = row.Scan(&s, &s.Position)
 		return s, err
 	})
 	if err != nil || len(seals) == 0 {
 		return false, err
 	}
-	event := resealedData{Seal: seals[len(seals)-1].Position, Blocks: []Block{}}
+	event := resealedData{Seal: seals[len(seals)-1].Position, Blocks: []domain.Block{}}
 	for _, block := range blocksOf(seals) {
 		var old, current blockHasher
 		err := readRange(ctx, tx, block.from-1, block.To, 0, func(row [][]byte) error {

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -21,7 +22,7 @@ type Head struct {
 	woken    chan struct{}
 
 	mu          sync.Mutex
-	settled     Position
+	settled     domain.Position
 	waiterCount int
 	advanced    chan struct{} // closed when the readable end of the log moves
 }
@@ -47,7 +48,7 @@ func (h *Head) wake() {
 
 // Wait blocks until the log is durable and settled (no append is still open) beyond after, and returns the position up
 // to which it is. If the context ends first, it returns the context's error.
-func (h *Head) Wait(ctx context.Context, after Position) (Position, error) {
+func (h *Head) Wait(ctx context.Context, after domain.Position) (domain.Position, error) {
 	h.addWaiters(1)
 	defer h.addWaiters(-1)
 	h.wake() // catch events appended before this reader registered
@@ -109,7 +110,7 @@ func (h *Head) hasWaiters() bool {
 	return h.waiterCount > 0
 }
 
-func (h *Head) setSettled(settled Position) {
+func (h *Head) setSettled(settled domain.Position) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if settled != h.settled && h.waiterCount > 0 { // the position can go backwards after a failover that lost events

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -27,7 +28,7 @@ func TestHeadWaitsForTheSettledPosition(t *testing.T) {
 		stop()
 		require.NoError(t, <-done)
 	})
-	appendOne := func() (p eventstore.Position) {
+	appendOne := func() (p domain.Position) {
 		require.NoError(t, pool.QueryRow(ctx, `select leat_core.append('channel.altered', 1, 'test')`).Scan(&p))
 		return p
 	}

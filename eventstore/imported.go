@@ -8,18 +8,20 @@ import (
 	"slices"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/domain"
 )
 
 // ImportedLog describes events that package archive has loaded into an empty log.
 type ImportedLog struct {
-	Begin, End ChainPoint // the ends of the hash chain, from the archive's manifest
-	Format1End Position   // hash chain seals up to this position use the hashing of format 1; 0: none
-	SealEnds   []Position // end positions, if known, of seals before End whose log.sealed event was not archived
-	Seals      []Seal     // the hash chain seals for SealEnds and End, if the archive has them
+	Begin, End domain.ChainPoint // the ends of the hash chain, from the archive's manifest
+	Format1End domain.Position   // hash chain seals up to this position use the hashing of format 1; 0: none
+	SealEnds   []domain.Position // end positions, if known, of seals before End whose log.sealed event was not archived
+	Seals      []domain.Seal     // the hash chain seals for SealEnds and End, if the archive has them
 	// Guessed lists the channels whose ids the archive does not state, by position.
 	Guessed []GuessedChannel
 	// Progress gets the position up to which the log is verified.
-	Progress func(Position)
+	Progress func(domain.Position)
 }
 
 const markFormat1SQL = `-- eventstore.markFormat1
@@ -28,7 +30,7 @@ insert into leat.format1_log (last_position) select $1::bigint where $1::bigint 
 // VerifyTx completes the hash chain of the imported events, verifies it and returns its faults. Old archives lack
 // channel IDs, so the import guesses them. VerifyTx corrects those guesses where the sealed digests reveal the right
 // IDs.
-func (l *ImportedLog) VerifyTx(ctx context.Context, tx pgx.Tx) ([]ChainFault, error) {
+func (l *ImportedLog) VerifyTx(ctx context.Context, tx pgx.Tx) ([]domain.ChainFault, error) {
 	if _, err := tx.Exec(ctx, forceIndexScansSQL); err != nil {
 		return nil, err
 	}
@@ -40,7 +42,7 @@ func (l *ImportedLog) VerifyTx(ctx context.Context, tx pgx.Tx) ([]ChainFault, er
 			return nil, err
 		}
 	}
-	var last Seal
+	var last domain.Seal
 	if err := tx.QueryRow(ctx, lastSealSQL).Scan(nil, nil, &last); err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return nil, err
 	}
@@ -48,16 +50,16 @@ func (l *ImportedLog) VerifyTx(ctx context.Context, tx pgx.Tx) ([]ChainFault, er
 		last.To = l.Begin.To
 		last.Digest = l.Begin.Digest
 	}
-	tail := Seal{From: last.To + 1, To: l.End.To, Previous: last.Digest, Digest: l.End.Digest, Position: l.End.Seal}
+	tail := domain.Seal{From: last.To + 1, To: l.End.To, Previous: last.Digest, Digest: l.End.Digest, Position: l.End.Seal}
 	if err := l.correctChannelIDs(ctx, tx, tail); err != nil {
 		return nil, err
 	}
 	if err := l.sealTail(ctx, tx, tail); err != nil {
 		return nil, err
 	}
-	page := ChainPage{End: l.Begin, More: true}
+	page := domain.ChainPage{End: l.Begin, More: true}
 	for page.More {
-		page = ChainPage{Begin: page.End, End: page.End, Faults: page.Faults}
+		page = domain.ChainPage{Begin: page.End, End: page.End, Faults: page.Faults}
 		if err := (*chainCheck)(&page).verify(ctx, tx, nil); err != nil {
 			return nil, err
 		}
@@ -65,9 +67,9 @@ func (l *ImportedLog) VerifyTx(ctx context.Context, tx pgx.Tx) ([]ChainFault, er
 		l.Progress(page.End.To)
 	}
 	if page.End != l.End {
-		(*chainCheck)(&page).addFault(ChainFault{Kind: FaultChanged, From: tail.From, To: tail.To, Detail: "the events do not have the digest that the manifest states"})
+		(*chainCheck)(&page).addFault(domain.ChainFault{Kind: domain.FaultChanged, From: tail.From, To: tail.To, Detail: "the events do not have the digest that the manifest states"})
 	}
-	slices.SortFunc(page.Faults, func(a, b ChainFault) int { return cmp.Compare(a.From, b.From) })
+	slices.SortFunc(page.Faults, func(a, b domain.ChainFault) int { return cmp.Compare(a.From, b.From) })
 	return page.Faults, nil
 }
 
@@ -76,7 +78,7 @@ insert into leat.events (position, kind, actor, message_ids, data) values ($1, '
 
 // sealTail recomputes the last seals of the hash chain. An archive lacks them, because a log.sealed event comes after
 // the events that it covers. The last seal gets its original position, so that the archive can be continued.
-func (l *ImportedLog) sealTail(ctx context.Context, tx pgx.Tx, tail Seal) error {
+func (l *ImportedLog) sealTail(ctx context.Context, tx pgx.Tx, tail domain.Seal) error {
 	erased, err := readErasures(ctx, tx, tail.From-1, tail.To)
 	if err != nil {
 		return err
@@ -98,7 +100,7 @@ func (l *ImportedLog) sealTail(ctx context.Context, tx pgx.Tx, tail Seal) error 
 		}
 	}
 	for i, seal := range seals {
-		seal.Position = tail.Position - Position(len(seals)-1-i)
+		seal.Position = tail.Position - domain.Position(len(seals)-1-i)
 		if err := insertSeal(ctx, tx, seal); err != nil {
 			return err
 		}
@@ -106,7 +108,7 @@ func (l *ImportedLog) sealTail(ctx context.Context, tx pgx.Tx, tail Seal) error 
 	return nil
 }
 
-func insertSeal(ctx context.Context, tx pgx.Tx, seal Seal) error {
+func insertSeal(ctx context.Context, tx pgx.Tx, seal domain.Seal) error {
 	data, err := json.Marshal(seal)
 	if err == nil {
 		_, err = tx.Exec(ctx, insertSealSQL, seal.Position, string(data))
@@ -116,11 +118,11 @@ func insertSeal(ctx context.Context, tx pgx.Tx, seal Seal) error {
 
 // resealRange recomputes the hash chain over the given seal's range, possibly as several seals. It ends a seal at each
 // position in ends, and whenever one reaches the size limit.
-func resealRange(whole Seal, ends []Position, rows rowSource, erased erasedMessages, format1 bool) (seals []Seal, err error) {
-	last := Seal{To: whole.From - 1, Digest: whole.Previous}
+func resealRange(whole domain.Seal, ends []domain.Position, rows rowSource, erased erasedMessages, format1 bool) (seals []domain.Seal, err error) {
+	last := domain.Seal{To: whole.From - 1, Digest: whole.Previous}
 	for _, end := range append(slices.Clip(ends), whole.To) {
 		for last.To < min(end, whole.To) {
-			last = Seal{From: last.To + 1, Previous: last.Digest, Algorithm: unsaltedAlgorithm}
+			last = domain.Seal{From: last.To + 1, Previous: last.Digest, Algorithm: unsaltedAlgorithm}
 			if err := digestBlocks(&last, rows, unsaltedHasher(erased, format1), end); err != nil {
 				return nil, err
 			}

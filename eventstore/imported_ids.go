@@ -7,6 +7,8 @@ import (
 	"sort"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/domain"
 )
 
 // Archives of formats 1 and 2 store channel names, but hash chain seals and policies refer to channel IDs. IDs are
@@ -17,13 +19,13 @@ import (
 // GuessedChannel is an imported channel whose ID is missing from the archive, so it was provisionally given the next
 // free one.
 type GuessedChannel struct {
-	ID    ChannelID
-	First Position // position of the channel's first event
+	ID    domain.ChannelID
+	First domain.Position // position of the channel's first event
 }
 
 // maxSkippedIDsPerGap[n] is the most skipped channel IDs to try per gap, when the search assumes n gaps among the events of one
 // hash chain seal. A crash skips up to 32 IDs.
-var maxSkippedIDsPerGap = []ChannelID{0, 256, 40, 8}
+var maxSkippedIDsPerGap = []domain.ChannelID{0, 256, 40, 8}
 
 // maxSealSearchBytes limits the bytes hashed while searching for a match with one seal.
 const maxSealSearchBytes = 2 << 30
@@ -32,13 +34,13 @@ const maxSealSearchBytes = 2 << 30
 // chain seal.
 type sealSearch struct {
 	guessedChannels []GuessedChannel
-	candidateIDs    map[ChannelID]ChannelID // maps each channel's provisional ID to the candidate ID being tried
+	candidateIDs    map[domain.ChannelID]domain.ChannelID // maps each channel's provisional ID to the candidate ID being tried
 
-	seal           Seal
+	seal           domain.Seal
 	format1        bool
 	rows           [][][]byte // the events that the seal covers
 	erased         erasedMessages
-	splitPositions []Position // candidate positions at which to split the events into several hash chain seals
+	splitPositions []domain.Position // candidate positions at which to split the events into several hash chain seals
 	hashBytesLeft  int64
 }
 
@@ -50,8 +52,8 @@ where e.channel_id = m.guess`
 
 // correctChannelIDs replaces guessed channel IDs with those that make the hash chain's seals match. It stops at the first seal
 // that it cannot match, which verification then reports.
-func (l *ImportedLog) correctChannelIDs(ctx context.Context, tx pgx.Tx, tail Seal) error {
-	s := sealSearch{guessedChannels: l.Guessed, candidateIDs: map[ChannelID]ChannelID{}}
+func (l *ImportedLog) correctChannelIDs(ctx context.Context, tx pgx.Tx, tail domain.Seal) error {
+	s := sealSearch{guessedChannels: l.Guessed, candidateIDs: map[domain.ChannelID]domain.ChannelID{}}
 	for _, g := range l.Guessed {
 		s.candidateIDs[g.ID] = g.ID
 	}
@@ -80,7 +82,7 @@ func (l *ImportedLog) correctChannelIDs(ctx context.Context, tx pgx.Tx, tail Sea
 		}
 		first = end
 	}
-	var guesses, ids []ChannelID
+	var guesses, ids []domain.ChannelID
 	for guess, id := range s.candidateIDs {
 		if guess != id {
 			guesses = append(guesses, guess)
@@ -109,11 +111,11 @@ func (s *sealSearch) load(ctx context.Context, tx pgx.Tx) (err error) {
 // tryIDGaps searches for skipped channel IDs. It inserts the given number of gaps, each of up to widest IDs, before channels
 // in guessed[first:end]. It keeps the first combination that reproduces the seal's digest, and reports whether it found
 // one.
-func (s *sealSearch) tryIDGaps(first, end, gaps int, widest ChannelID) bool {
+func (s *sealSearch) tryIDGaps(first, end, gaps int, widest domain.ChannelID) bool {
 	if gaps == 0 {
 		return s.matches()
 	}
-	for width := ChannelID(1); width <= widest; width++ {
+	for width := domain.ChannelID(1); width <= widest; width++ {
 		for i := first; i < end && s.hashBytesLeft > 0; i++ {
 			s.shiftChannelIDs(i, width)
 			if s.tryIDGaps(i+1, end, gaps-1, widest) {
@@ -126,7 +128,7 @@ func (s *sealSearch) tryIDGaps(first, end, gaps int, widest ChannelID) bool {
 }
 
 // shiftChannelIDs moves a channel's guessed ID, and the following IDs that were derived from it.
-func (s *sealSearch) shiftChannelIDs(first int, by ChannelID) {
+func (s *sealSearch) shiftChannelIDs(first int, by domain.ChannelID) {
 	for i := first; i < len(s.guessedChannels) && (i == first || s.guessedChannels[i].ID == s.guessedChannels[i-1].ID+1); i++ {
 		s.candidateIDs[s.guessedChannels[i].ID] += by
 	}
@@ -134,7 +136,7 @@ func (s *sealSearch) shiftChannelIDs(first int, by ChannelID) {
 
 // trySplitPositions guesses where missing hash chain seals ended. It tries placements of the given number of extra boundaries
 // before a position, keeps the first that reproduces the known seal's digest, and reports whether it found one.
-func (s *sealSearch) trySplitPositions(more int, before Position) bool {
+func (s *sealSearch) trySplitPositions(more int, before domain.Position) bool {
 	if more == 0 {
 		return s.matches()
 	}
@@ -151,7 +153,7 @@ func (s *sealSearch) trySplitPositions(more int, before Position) bool {
 func (s *sealSearch) matches() bool {
 	const overhead = 4 << 10 // fixed cost of one trial, as an equivalent number of hashed bytes
 	seals, err := resealRange(s.seal, s.splitPositions, s.eachRenumberedRow, s.erased, s.format1)
-	var last Seal
+	var last domain.Seal
 	for _, last = range seals {
 		s.hashBytesLeft -= last.Bytes + overhead
 	}
@@ -162,16 +164,16 @@ func (s *sealSearch) matches() bool {
 
 // eachRenumberedRow visits the loaded event rows, with their guessed channel IDs replaced by the candidates being tried. It is
 // a rowSource.
-func (s *sealSearch) eachRenumberedRow(after, to Position, limit int, visit func([][]byte) error) error {
-	index := func(after Position) int {
-		return sort.Search(len(s.rows), func(i int) bool { return Position(binary.BigEndian.Uint64(s.rows[i][positionColumn])) > after })
+func (s *sealSearch) eachRenumberedRow(after, to domain.Position, limit int, visit func([][]byte) error) error {
+	index := func(after domain.Position) int {
+		return sort.Search(len(s.rows), func(i int) bool { return domain.Position(binary.BigEndian.Uint64(s.rows[i][positionColumn])) > after })
 	}
 	var row [columnCount][]byte
 	var channel [4]byte
 	for _, loaded := range s.rows[index(after):min(index(to), index(after)+limit)] {
 		copy(row[:], loaded)
 		if row[channelColumn] != nil {
-			if id, guessed := s.candidateIDs[ChannelID(binary.BigEndian.Uint32(row[channelColumn]))]; guessed {
+			if id, guessed := s.candidateIDs[domain.ChannelID(binary.BigEndian.Uint32(row[channelColumn]))]; guessed {
 				row[channelColumn] = binary.BigEndian.AppendUint32(channel[:0], uint32(id))
 			}
 		}

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/kinds"
 	"leat/migrations/dbtest"
 )
@@ -16,7 +17,7 @@ import (
 func TestKinds(t *testing.T) {
 	t.Parallel()
 	type effect struct {
-		Kind     eventstore.Kind
+		Kind     domain.Kind
 		State    kinds.State
 		Attempts int
 	}

@@ -16,12 +16,13 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
 	"leat/eventstore/supervise"
 )
 
 // AnyChannel stands for all channels in a notification.
-const AnyChannel ChannelID = 0
+const AnyChannel domain.ChannelID = 0
 
 const (
 	// heartbeatInterval is how often a broker renews its row in leat.brokers, which also proves
@@ -79,12 +80,12 @@ type Notifier struct {
 	config NotifierConfig
 
 	mu                  sync.Mutex
-	subscribers         []func(channels ...ChannelID)
+	subscribers         []func(channels ...domain.ChannelID)
 	logSubscribers      []func()
-	otherBrokerCount    int                    // how many other brokers are alive; 1 while this is not known
-	unannouncedChannels map[ChannelID]struct{} // channels not yet announced to the other brokers
-	fastPollUntil       time.Time              // until this time the broker polls fast, so SQL callers can skip NOTIFY
-	interruptWait       context.CancelFunc     // ends the wait for notifications
+	otherBrokerCount    int                           // how many other brokers are alive; 1 while this is not known
+	unannouncedChannels map[domain.ChannelID]struct{} // channels not yet announced to the other brokers
+	fastPollUntil       time.Time                     // until this time the broker polls fast, so SQL callers can skip NOTIFY
+	interruptWait       context.CancelFunc            // ends the wait for notifications
 }
 
 // NewNotifier returns a notifier. It communicates with other brokers only while Run is running.
@@ -95,7 +96,7 @@ func NewNotifier(config NotifierConfig) *Notifier {
 	config.Broker = cmp.Or(config.Broker, rand.Text())
 	config.AliveEvery = cmp.Or(config.AliveEvery, heartbeatInterval)
 	config.CrowdLasts = cmp.Or(config.CrowdLasts, fastPollDuration)
-	n := &Notifier{config: config, unannouncedChannels: map[ChannelID]struct{}{}, interruptWait: func() {}}
+	n := &Notifier{config: config, unannouncedChannels: map[domain.ChannelID]struct{}{}, interruptWait: func() {}}
 	if config.URL != "" {
 		n.otherBrokerCount = 1
 	}
@@ -115,7 +116,7 @@ func (n *Notifier) Brokers() int {
 
 // Subscribe registers wake. It is called with the channels that may have new messages, or
 // with AnyChannel. wake must not block.
-func (n *Notifier) Subscribe(wake func(channels ...ChannelID)) {
+func (n *Notifier) Subscribe(wake func(channels ...domain.ChannelID)) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.subscribers = append(n.subscribers, wake)
@@ -131,7 +132,7 @@ func (n *Notifier) Follow(poke func()) {
 
 // Committed tells the notifier that this broker has committed a transaction. The arguments are the channels that got
 // new messages, if any.
-func (n *Notifier) Committed(channels ...ChannelID) {
+func (n *Notifier) Committed(channels ...domain.ChannelID) {
 	n.Heard(channels...)
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -148,7 +149,7 @@ func (n *Notifier) Committed(channels ...ChannelID) {
 }
 
 // Heard reports a commit of another broker or of a SQL caller.
-func (n *Notifier) Heard(channels ...ChannelID) {
+func (n *Notifier) Heard(channels ...domain.ChannelID) {
 	n.mu.Lock()
 	subscribers := n.subscribers
 	followers := n.logSubscribers
@@ -166,11 +167,11 @@ func (n *Notifier) Heard(channels ...ChannelID) {
 
 // parseChannels parses "1,2,3". It skips texts that are no ids, because any client may
 // notify.
-func parseChannels(text string) []ChannelID {
-	var channels []ChannelID
+func parseChannels(text string) []domain.ChannelID {
+	var channels []domain.ChannelID
 	for field := range strings.SplitSeq(text, ",") {
 		if id, err := strconv.ParseInt(field, 10, 32); err == nil {
-			channels = append(channels, ChannelID(id))
+			channels = append(channels, domain.ChannelID(id))
 		}
 	}
 	return channels
@@ -294,7 +295,7 @@ func (n *Notifier) startFastPolling() {
 
 // takeDueChannels reports whether the broker is in fast polling mode, in which SQL callers can skip NOTIFY. It also dequeues the
 // channels whose new messages must now be announced to other brokers.
-func (n *Notifier) takeDueChannels(now, told time.Time) (crowded bool, channels []ChannelID) {
+func (n *Notifier) takeDueChannels(now, told time.Time) (crowded bool, channels []domain.ChannelID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if len(n.unannouncedChannels) > 0 && now.Sub(told) >= notifyCoalesceWindow {
@@ -332,7 +333,7 @@ const sqlCallerNotifyChannel = "leat"
 const notifyBrokersSQL = `-- eventstore.notifyBrokers
 select pg_notify('leat_brokers', $1)`
 
-func joinChannels(channels []ChannelID) string {
+func joinChannels(channels []domain.ChannelID) string {
 	if len(channels) > idsPerNotification {
 		return AnyChannel.String()
 	}

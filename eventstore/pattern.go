@@ -3,6 +3,8 @@ package eventstore
 import (
 	"strings"
 	"unicode/utf8"
+
+	"leat/eventstore/domain"
 )
 
 // maxPatternBytes is the maximum length of a pattern in bytes: that of a routing key.
@@ -21,9 +23,9 @@ type Pattern struct {
 func ParsePattern(text string) (Pattern, error) {
 	switch {
 	case len(text) > maxPatternBytes:
-		return Pattern{}, NewError(KeyTooLong, "is longer than %d bytes", maxPatternBytes)
+		return Pattern{}, domain.NewError(domain.KeyTooLong, "is longer than %d bytes", maxPatternBytes)
 	case !utf8.ValidString(text) || strings.IndexByte(text, 0) >= 0:
-		return Pattern{}, NewError(InvalidField, "must be valid UTF-8 without NUL")
+		return Pattern{}, domain.NewError(domain.InvalidField, "must be valid UTF-8 without NUL")
 	case text == "":
 		return Pattern{isSet: true}, nil
 	}

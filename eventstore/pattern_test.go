@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func parsePattern(t require.TestingT, text string) eventstore.Pattern {
@@ -130,13 +131,13 @@ func TestPatternAllocates(t *testing.T) {
 
 func TestPatternBadInput(t *testing.T) {
 	t.Parallel()
-	for text, code := range map[string]eventstore.Code{
-		strings.Repeat("x", 256): eventstore.KeyTooLong,
-		"a\x00b":                 eventstore.InvalidField,
-		"a\xff":                  eventstore.InvalidField,
+	for text, code := range map[string]domain.Code{
+		strings.Repeat("x", 256): domain.KeyTooLong,
+		"a\x00b":                 domain.InvalidField,
+		"a\xff":                  domain.InvalidField,
 	} {
 		_, err := eventstore.ParsePattern(text)
-		var refused *eventstore.Error
+		var refused *domain.Error
 		require.ErrorAs(t, err, &refused, "%q", text)
 		require.Equal(t, code, refused.Code)
 	}

@@ -12,11 +12,11 @@ import (
 type Point struct {
 	Stream     string
 	Name       string
-	Next       StreamPosition // the first message that was not committed; in a group, the lowest of all partitions
+	Next       domain.StreamPosition // the first message that was not committed; in a group, the lowest of all partitions
 	Partitions []PointPartition
 	Paused     string // why its readers get no messages now; "": they get them
 	CreatedAt  time.Time
-	End        Offset        // offset of the next message that will be published
+	End        domain.Offset // offset of the next message that will be published
 	Lag        int64         // messages from Next on that match, and are still in the stream
 	Age        time.Duration // age of the oldest message counted in Lag; 0 if there is none
 	Members    []PointMember
@@ -26,12 +26,12 @@ type Point struct {
 	ParkIn      string     // the queue for such messages; "": the point stops
 	Retry       spec.Retry // the backoff between attempts
 
-	Generation Position    // changes with each reset, skip, split or new filter
-	Match      *spec.Match // nil: all messages
+	Generation domain.Position // changes with each reset, skip, split or new filter
+	Match      *spec.Match     // nil: all messages
 
 	SingleActive bool // further readers wait, instead of taking over
 
-	StoppedMessageID MessageID // the message at the offset of StoppedAt; 0 if there is none, or the stream no longer has it
+	StoppedMessageID domain.MessageID // the message at the offset of StoppedAt; 0 if there is none, or the stream no longer has it
 
 	Retrying []domain.PointRetry // by offset; empty while the point is paused
 
@@ -39,7 +39,7 @@ type Point struct {
 }
 
 // StoppedAt returns the offset of the poison message, if the failure policy has paused the point.
-func (p Point) StoppedAt() (offset Offset, stopped bool) {
+func (p Point) StoppedAt() (offset domain.Offset, stopped bool) {
 	_, err := fmt.Sscanf(p.Paused, "offset %d failed", (*int64)(&offset)) // parses the reason that leat_core.count_failure writes
 	return offset, err == nil
 }
@@ -48,7 +48,7 @@ func (p Point) StoppedAt() (offset Offset, stopped bool) {
 // one partition.
 type PointPartition struct {
 	Partition   int
-	Next        Offset
+	Next        domain.Offset
 	CommittedAt time.Time
 	Member      string // name of the member that reads the partition now; "" if there is none
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/mod/sumdb/tlog"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/supervise"
@@ -18,17 +19,17 @@ import (
 
 // ProofRequest says what to prove.
 type ProofRequest struct {
-	MessageID   MessageID
-	Events      []Position // the events of the message, its origin, copies and corrections
-	WithoutData []Position // events whose data the caller is not allowed to read
-	Since       int64      // size of an older checkpoint; 0: none
+	MessageID   domain.MessageID
+	Events      []domain.Position // the events of the message, its origin, copies and corrections
+	WithoutData []domain.Position // events whose data the caller is not allowed to read
+	Since       int64             // size of an older checkpoint; 0: none
 }
 
 // notCheckpointedError is the error for an event that the last checkpoint does not cover.
-type notCheckpointedError Position
+type notCheckpointedError domain.Position
 
 func (e notCheckpointedError) Error() string {
-	return fmt.Sprintf("event %d has no checkpoint yet", Position(e))
+	return fmt.Sprintf("event %d has no checkpoint yet", domain.Position(e))
 }
 
 // Prove returns inclusion proofs for events, for the declarations of their channels, and for the
@@ -49,9 +50,9 @@ func (s *Store) Prove(ctx context.Context, req ProofRequest) (proof *evidence.Pr
 		case s.KeyFile == "":
 			return nil, noCheckpointError()
 		case pause > 0 && time.Since(began) > SettlePatience || !supervise.Sleep(ctx, pause):
-			return nil, NewError(Busy, "Another session is sealing the log, and has not reached position %d yet.", Position(last))
+			return nil, domain.NewError(domain.Busy, "Another session is sealing the log, and has not reached position %d yet.", domain.Position(last))
 		}
-		if _, err := s.Settle(ctx, Position(last), time.Time{}, SettlePatience); err != nil {
+		if _, err := s.Settle(ctx, domain.Position(last), time.Time{}, SettlePatience); err != nil {
 			return nil, err
 		}
 		if err := s.SealAll(ctx, 0); err != nil {
@@ -77,9 +78,9 @@ func (p *prover) prove(req *ProofRequest, checkpoint *SignedCheckpoint) (*eviden
 	}
 	proof.Truncated = len(p.events) < len(events)
 	if !slices.ContainsFunc(p.events, func(e evidence.ProofEvent) bool {
-		return e.Event.Position == Position(req.MessageID) || (&evidence.VerifiedEvent{Event: e.Event}).Names(req.MessageID)
+		return e.Event.Position == domain.Position(req.MessageID) || (&evidence.VerifiedEvent{Event: e.Event}).Names(req.MessageID)
 	}) {
-		return nil, NewError(NotFound, "An earlier release has sealed message %d, so it has no proof. leat verify --chain still covers it.", req.MessageID)
+		return nil, domain.NewError(domain.NotFound, "An earlier release has sealed message %d, so it has no proof. leat verify --chain still covers it.", req.MessageID)
 	}
 	if err := p.addSupportingEvents(); err != nil {
 		return nil, err
@@ -98,7 +99,7 @@ func (p *prover) prove(req *ProofRequest, checkpoint *SignedCheckpoint) (*eviden
 }
 
 func unprovableError(err error) error {
-	return NewError(Internal, "The log differs from its seals (see leat verify --chain): %v.", err)
+	return domain.NewError(domain.Internal, "The log differs from its seals (see leat verify --chain): %v.", err)
 }
 
 // prover builds proofs against the Merkle tree as it was at a given size, reading from the database, an archive, or
@@ -107,15 +108,15 @@ type prover struct {
 	ctx      context.Context //nolint:containedctx // ReadHashes cannot take one
 	tx       pgx.Tx          // nil: there is only the archive
 	treeSize int64
-	treeEnd  Position // the last position of the tree
+	treeEnd  domain.Position // the last position of the tree
 
-	archive    ArchivedLog // nil: there is only the database
-	archiveEnd Position    // events before this position are read from the archive
+	archive    ArchivedLog     // nil: there is only the database
+	archiveEnd domain.Position // events before this position are read from the archive
 
 	segments          []*tree.Segment // segments loaded so far, unordered
 	events            []evidence.ProofEvent
-	channelIDs        []int32    // channels of the proof's events
-	resealedPositions []Position // log.resealed events that the proof's events need
+	channelIDs        []int32           // channels of the proof's events
+	resealedPositions []domain.Position // log.resealed events that the proof's events need
 }
 
 // segmentOf returns the segment that has a leaf.
@@ -177,7 +178,7 @@ func (p *prover) consistencyProof(since int64) ([][]byte, error) {
 }
 
 // lastPositionAtSize returns the last log position that the Merkle tree covered at an older size, or a lower bound for it.
-func (p *prover) lastPositionAtSize(size int64) (Position, error) {
+func (p *prover) lastPositionAtSize(size int64) (domain.Position, error) {
 	if size <= 0 || size > p.treeSize {
 		return 0, nil
 	}
@@ -208,7 +209,7 @@ func hashesToBytes(hashes []tlog.Hash) (list [][]byte) {
 // reads from the database or the archive.
 func (p *prover) hashLeafGroups(s *tree.Segment, leaves []int64) error {
 	s.Forget()
-	return p.eachEvent(leafGroupPositions(s, leaves), func(Position) *tree.Segment { return s }, func(e *provableEvent) { s.Hash(&e.Event) })
+	return p.eachEvent(leafGroupPositions(s, leaves), func(domain.Position) *tree.Segment { return s }, func(e *provableEvent) { s.Hash(&e.Event) })
 }
 
 func (p *prover) addInclusionPaths() error {

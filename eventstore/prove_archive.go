@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/wire"
@@ -15,17 +16,17 @@ import (
 // ArchivedLog is what a proof reads from an archive. Only package archive implements it. A result is zero if the archive
 // lacks it.
 type ArchivedLog interface {
-	End() Position
-	Event(p Position) (*wire.Event, error)
-	SegmentAt(p Position) (*tree.Segment, error)
+	End() domain.Position
+	Event(p domain.Position) (*wire.Event, error)
+	SegmentAt(p domain.Position) (*tree.Segment, error)
 	SegmentOfLeaf(index int64) (*tree.Segment, error)
 	// LastSigned returns the last segment that has a checkpoint.
 	LastSigned() (*tree.Segment, error)
 	// Declaration returns the position of the channel.declared event of whichever channel had the given name at the
 	// given position.
-	Declaration(channel string, at Position) (Position, error)
+	Declaration(channel string, at domain.Position) (domain.Position, error)
 	// Record returns the position of the log.resealed event that records an erasure's change to a field.
-	Record(r *tree.Rewrite) (Position, error)
+	Record(r *tree.Rewrite) (domain.Position, error)
 }
 
 // proveArchived makes a proof without a database.
@@ -46,7 +47,7 @@ func (s *Store) proveArchived(ctx context.Context, req *ProofRequest) (proof *ev
 		return err
 	})
 	if _, uncovered := errors.AsType[notCheckpointedError](err); uncovered {
-		return nil, NewError(NotFound, "No signed checkpoint of the archive covers this. Start the broker with --signing-key FILE, and archive again.")
+		return nil, domain.NewError(domain.NotFound, "No signed checkpoint of the archive covers this. Start the broker with --signing-key FILE, and archive again.")
 	}
 	return proof, err
 }
@@ -63,13 +64,13 @@ func (s *Store) proveLive(ctx context.Context, req *ProofRequest) (proof *eviden
 			return err
 		})
 	}
-	var border Position
+	var border domain.Position
 	if s.Archive != nil {
 		if err := s.pool.QueryRow(ctx, firstPositionSQL).Scan(&border); err != nil {
 			return nil, err
 		}
 	}
-	if !slices.ContainsFunc(req.Events, func(p Position) bool { return p < border }) {
+	if !slices.ContainsFunc(req.Events, func(p domain.Position) bool { return p < border }) {
 		err = inLog(&prover{ctx: ctx})
 		return proof, err
 	}
@@ -83,8 +84,8 @@ func (s *Store) proveLive(ctx context.Context, req *ProofRequest) (proof *eviden
 }
 
 // eachEvent visits the events at the given positions in order, skipping those that no Merkle tree segment covers.
-func (p *prover) eachEvent(positions []Position, segmentAt func(Position) *tree.Segment, visit func(*provableEvent)) error {
-	var live []Position
+func (p *prover) eachEvent(positions []domain.Position, segmentAt func(domain.Position) *tree.Segment, visit func(*provableEvent)) error {
+	var live []domain.Position
 	for _, position := range positions {
 		var e *wire.Event
 		if position < p.archiveEnd {
@@ -99,7 +100,7 @@ func (p *prover) eachEvent(positions []Position, segmentAt func(Position) *tree.
 			live = append(live, position)
 		}
 	}
-	return readEvents(p.ctx, p.tx, live, func(position Position, row [][]byte) error {
+	return readEvents(p.ctx, p.tx, live, func(position domain.Position, row [][]byte) error {
 		if e := (&provableEvent{segment: segmentAt(position)}); e.segment != nil {
 			own := copyOfRow(row)
 			e.decode(own, e.segment.Channels)
@@ -110,9 +111,9 @@ func (p *prover) eachEvent(positions []Position, segmentAt func(Position) *tree.
 }
 
 // segmentsAt returns the Merkle tree segment that covers each position.
-func (p *prover) segmentsAt(positions []Position) (map[Position]*tree.Segment, error) {
-	found := map[Position]*tree.Segment{}
-	var live []Position
+func (p *prover) segmentsAt(positions []domain.Position) (map[domain.Position]*tree.Segment, error) {
+	found := map[domain.Position]*tree.Segment{}
+	var live []domain.Position
 	for _, position := range positions {
 		if position < p.archiveEnd {
 			s, err := p.archive.SegmentAt(position)
@@ -161,7 +162,7 @@ func (p *prover) findResealedEvents(e *provableEvent) error {
 }
 
 // channelDeclarations returns the positions at which the channels of the proof's events were declared.
-func (p *prover) channelDeclarations() (positions []Position, err error) {
+func (p *prover) channelDeclarations() (positions []domain.Position, err error) {
 	for i := 0; p.archive != nil && i < len(p.events); i++ {
 		if e := &p.events[i].Event; e.Channel != "" {
 			position, err := p.archive.Declaration(e.Channel, e.Position)
@@ -177,5 +178,5 @@ func (p *prover) channelDeclarations() (positions []Position, err error) {
 		return positions, nil
 	}
 	rows, _ := p.tx.Query(p.ctx, channelDeclarationsSQL, slices.Compact(slices.Sorted(slices.Values(p.channelIDs))))
-	return pgx.AppendRows(positions, rows, pgx.RowTo[Position])
+	return pgx.AppendRows(positions, rows, pgx.RowTo[domain.Position])
 }

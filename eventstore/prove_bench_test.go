@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -42,9 +43,9 @@ func BenchmarkProof(b *testing.B) {
 	for b.Loop() {
 		var req eventstore.ProofRequest
 		for range 5 {
-			req.Events = append(req.Events, eventstore.Position(1000*(1+rand.IntN(events/1000))))
+			req.Events = append(req.Events, domain.Position(1000*(1+rand.IntN(events/1000))))
 		}
-		req.MessageID = eventstore.MessageID(req.Events[0])
+		req.MessageID = domain.MessageID(req.Events[0])
 		proof, err := store.Prove(b.Context(), req)
 		require.NoError(b, err)
 		require.False(b, proof.Truncated)

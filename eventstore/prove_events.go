@@ -5,6 +5,7 @@ import (
 	"slices"
 	"unicode/utf8"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 	"leat/eventstore/internal/family"
 	"leat/eventstore/internal/tree"
@@ -25,7 +26,7 @@ type provableEvent struct {
 }
 
 // readProvableEvents returns the events at the given positions, skipping any that the Merkle tree does not cover.
-func (p *prover) readProvableEvents(positions []Position) (events []*provableEvent, err error) {
+func (p *prover) readProvableEvents(positions []domain.Position) (events []*provableEvent, err error) {
 	if len(positions) == 0 {
 		return nil, nil
 	}
@@ -37,7 +38,7 @@ func (p *prover) readProvableEvents(positions []Position) (events []*provableEve
 	if err != nil {
 		return nil, err
 	}
-	err = p.eachEvent(positions, func(at Position) *tree.Segment { return found[at] }, func(e *provableEvent) {
+	err = p.eachEvent(positions, func(at domain.Position) *tree.Segment { return found[at] }, func(e *provableEvent) {
 		var member bool
 		if e.leafIndex, member = e.segment.Index(e.Position); member {
 			e.currentCommitments, _ = e.segment.Current(&e.Event)
@@ -97,7 +98,7 @@ func (p *prover) add(e *provableEvent) {
 		name := tree.FieldNames[i]
 		salt := e.segment.Salt(e.leafIndex, i)
 		switch {
-		case e.withheld[i] && sealed[i] != Digest{}:
+		case e.withheld[i] && sealed[i] != domain.Digest{}:
 			fields[name] = evidence.ProofField{Withheld: sealed[i][:]}
 		case e.withheld[i] || value == nil:
 		case utf8.Valid(value):

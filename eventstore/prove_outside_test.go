@@ -13,7 +13,7 @@ import (
 	"github.com/transparency-dev/merkle/rfc6962"
 	"golang.org/x/mod/sumdb/note"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 )
 
@@ -45,7 +45,7 @@ func leafOf(p *evidence.ProofEvent) []byte {
 			number(at.UnixMicro())
 		}
 	}
-	for _, ids := range [][]eventstore.MessageID{e.Messages, e.Origins} {
+	for _, ids := range [][]domain.MessageID{e.Messages, e.Origins} {
 		count(len(ids))
 		for _, id := range ids {
 			number(int64(id))
@@ -84,7 +84,7 @@ func TestSecondLibrary(t *testing.T) {
 	c.publish(1000)
 	ours := c.prove(older.Size, 1, 50, 100, 102, 103, 777, 1102)
 	require.Len(t, ours.Events, 7)
-	require.Equal(t, [][2]eventstore.MessageID{{1, 2}, {5, 8}}, ours.Events[3].Event.Ranges)
+	require.Equal(t, [][2]domain.MessageID{{1, 2}, {5, 8}}, ours.Events[3].Event.Ranges)
 
 	checkpoint, _, _, err := formats.ParseCheckpoint([]byte(ours.Checkpoint), older.Origin, verifier)
 	require.NoError(t, err)

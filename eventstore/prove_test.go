@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 )
 
@@ -38,9 +39,9 @@ func (c *chain) publish(n int) {
 }
 
 // prove returns a proof after a round trip through JSON.
-func (c *chain) prove(since int64, events ...eventstore.Position) *evidence.Proof {
+func (c *chain) prove(since int64, events ...domain.Position) *evidence.Proof {
 	c.t.Helper()
-	made, err := c.store.Prove(c.t.Context(), eventstore.ProofRequest{MessageID: eventstore.MessageID(events[0]), Events: events, Since: since})
+	made, err := c.store.Prove(c.t.Context(), eventstore.ProofRequest{MessageID: domain.MessageID(events[0]), Events: events, Since: since})
 	require.NoError(c.t, err)
 	text, err := json.MarshalIndent(made, "", " ")
 	require.NoError(c.t, err)
@@ -60,18 +61,18 @@ func (c *chain) checkpoint() evidence.Checkpoint {
 }
 
 // redact runs an update of one event as an erasure does.
-func (c *chain) redact(position eventstore.Position, set string) error {
+func (c *chain) redact(position domain.Position, set string) error {
 	return c.redacting(position, fmt.Sprintf(`set local session_replication_role = replica; update leat.events set %s where position = %d`, set, position))
 }
 
 // erase erases a message, applies edits to it and to other events, and returns the message.erased event.
-func (c *chain) erase(message eventstore.Position, edits string, others ...eventstore.Position) eventstore.Position {
+func (c *chain) erase(message domain.Position, edits string, others ...domain.Position) domain.Position {
 	c.t.Helper()
 	require.NoError(c.t, c.redacting(message, fmt.Sprintf(`select leat_core.erase_contents('{%d}', 'officer', null, '[%s]')`, message, edits), others...))
-	return eventstore.Position(c.number(`select max(position) from leat.events where kind = 'message.erased'`))
+	return domain.Position(c.number(`select max(position) from leat.events where kind = 'message.erased'`))
 }
 
-func (c *chain) redacting(position eventstore.Position, sql string, others ...eventstore.Position) error {
+func (c *chain) redacting(position domain.Position, sql string, others ...domain.Position) error {
 	return pgx.BeginFunc(c.t.Context(), c.pool, func(tx pgx.Tx) error {
 		r, err := eventstore.BeginRedaction(c.t.Context(), tx, append(others, position, position+1, 1<<40))
 		require.NoError(c.t, err)
@@ -94,7 +95,7 @@ func TestProofsAcrossSeals(t *testing.T) {
 	}
 	rows, err := c.pool.Query(t.Context(), `select position from leat.events where kind = 'message.published' order by 1`)
 	require.NoError(t, err)
-	positions, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.Position])
+	positions, err := pgx.CollectRows(rows, pgx.RowTo[domain.Position])
 	require.NoError(t, err)
 	for i, position := range positions {
 		older := checkpoints[i%len(checkpoints)]
@@ -141,7 +142,7 @@ func TestProofRejectsEveryChange(t *testing.T) {
 		"time":          func(p *evidence.Proof) { p.Events[1].Event.At = p.Events[1].Event.At.Add(1000) },
 		"due time":      func(p *evidence.Proof) { p.Events[1].Event.DueAt = nil },
 		"delivery":      func(p *evidence.Proof) { p.Events[1].Event.Delivery++ },
-		"messages":      func(p *evidence.Proof) { p.Events[1].Event.Messages = []eventstore.MessageID{8} },
+		"messages":      func(p *evidence.Proof) { p.Events[1].Event.Messages = []domain.MessageID{8} },
 		"message":       func(p *evidence.Proof) { p.MessageID = 8 },
 		"index":         func(p *evidence.Proof) { p.Events[0].Index++ },
 		"path":          func(p *evidence.Proof) { p.Events[0].Path[2][0]++ },
@@ -181,7 +182,7 @@ func TestRedaction(t *testing.T) {
 	require.ErrorContains(t, c.redact(8, `payload = 'forged'`), "can only remove")
 	page := c.verify(nil)
 	require.Empty(t, page.Faults)
-	require.Equal(t, []any{int64(3), []eventstore.Position{first, second}}, []any{page.Erased, page.Erasures})
+	require.Equal(t, []any{int64(3), []domain.Position{first, second}}, []any{page.Erased, page.Erasures})
 	verified, err := c.prove(older.Size, 7, 8, 41, first, 9, second).Verify(trusted, &older)
 	require.NoError(t, err)
 	require.Equal(t, []string{"payload", "routingKey", "headers", "data"}, verified.Events[0].Erased)
@@ -228,7 +229,7 @@ func TestTreeAfterUnsaltedSeals(t *testing.T) {
 	found := c.verify(&old.Digest)
 	require.Empty(t, found.Faults)
 	require.True(t, found.Met)
-	_, err = c.store.Prove(t.Context(), eventstore.ProofRequest{MessageID: 2, Events: []eventstore.Position{2}})
+	_, err = c.store.Prove(t.Context(), eventstore.ProofRequest{MessageID: 2, Events: []domain.Position{2}})
 	require.ErrorContains(t, err, "earlier release")
 	require.ErrorContains(t, c.redact(2, `routing_key = ''`), "only its payload and headers")
 }

@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/fuzztest"
 )
 
@@ -18,7 +18,7 @@ func FuzzReceipt(f *testing.F) {
 		f.Add(seed)
 	}
 	f.Fuzz(fuzztest.Mutating(func(t *testing.T, text string) {
-		receipt, err := eventstore.ParseReceipt(text)
+		receipt, err := domain.ParseReceipt(text)
 		if err != nil {
 			require.Zero(t, receipt)
 			return
@@ -31,16 +31,16 @@ func FuzzReceipt(f *testing.F) {
 
 func TestReceipt(t *testing.T) {
 	t.Parallel()
-	for text, want := range map[string]eventstore.Receipt{
+	for text, want := range map[string]domain.Receipt{
 		"57:12": {Delivery: 57, Message: 12},
 		"9223372036854775807:9223372036854775807": {Delivery: 1<<63 - 1, Message: 1<<63 - 1},
 	} {
-		got, err := eventstore.ParseReceipt(text)
+		got, err := domain.ParseReceipt(text)
 		require.NoError(t, err)
 		require.Equal(t, want, got)
 	}
 	for _, text := range []string{"", "1", ":", "0:1", "1:0", "01:1", "-1:1", "1:1:1", "9223372036854775808:1"} {
-		_, err := eventstore.ParseReceipt(text)
+		_, err := domain.ParseReceipt(text)
 		require.Error(t, err, text)
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 )
 
@@ -19,9 +20,9 @@ import (
 type Redaction struct {
 	tx                pgx.Tx
 	segments          tree.Segments
-	added             map[Position]bool
-	sealedCommitments map[Position]tree.Commitments // salted hashes of the events' fields before the erasure
-	immutableDigests  map[Position]Digest           // for events sealed by earlier releases: a digest of the fields that must not change
+	added             map[domain.Position]bool
+	sealedCommitments map[domain.Position]tree.Commitments // salted hashes of the events' fields before the erasure
+	immutableDigests  map[domain.Position]domain.Digest    // for events sealed by earlier releases: a digest of the fields that must not change
 }
 
 const unsaltedPositionsSQL = `-- eventstore.unsaltedPositions
@@ -29,19 +30,19 @@ select p from unnest($1::bigint[]) p where leat_core.has_unsalted_digest(p)`
 
 // BeginRedaction must be called before an erasure updates the events at these positions, and Finish afterwards. The
 // transaction must hold the advisory lock "erase" exclusively.
-func BeginRedaction(ctx context.Context, tx pgx.Tx, positions []Position) (r *Redaction, err error) {
-	r = &Redaction{tx: tx, added: map[Position]bool{}, sealedCommitments: map[Position]tree.Commitments{}, immutableDigests: map[Position]Digest{}}
+func BeginRedaction(ctx context.Context, tx pgx.Tx, positions []domain.Position) (r *Redaction, err error) {
+	r = &Redaction{tx: tx, added: map[domain.Position]bool{}, sealedCommitments: map[domain.Position]tree.Commitments{}, immutableDigests: map[domain.Position]domain.Digest{}}
 	return r, r.Add(ctx, positions)
 }
 
 // Add extends the Redaction to further events. Like BeginRedaction, it is slow, because it loads all changes that
 // earlier erasures made in the events' Merkle tree segments.
-func (r *Redaction) Add(ctx context.Context, positions []Position) error {
-	positions = slices.DeleteFunc(slices.Clone(positions), func(p Position) bool { return r.added[p] })
+func (r *Redaction) Add(ctx context.Context, positions []domain.Position) error {
+	positions = slices.DeleteFunc(slices.Clone(positions), func(p domain.Position) bool { return r.added[p] })
 	if len(positions) == 0 {
 		return nil
 	}
-	var outside []Position
+	var outside []domain.Position
 	for _, position := range positions {
 		r.added[position] = true
 		if r.segments.At(position) == nil {
@@ -55,7 +56,7 @@ func (r *Redaction) Add(ctx context.Context, positions []Position) error {
 	r.segments = append(r.segments, more...)
 	slices.SortStableFunc(r.segments, func(a, b *tree.Segment) int { return cmp.Compare(a.To, b.To) })
 	r.segments = slices.CompactFunc(r.segments, func(a, b *tree.Segment) bool { return a.To == b.To })
-	var sealed, others []Position
+	var sealed, others []domain.Position
 	for _, position := range positions {
 		if r.segments.At(position) != nil {
 			sealed = append(sealed, position)
@@ -67,11 +68,11 @@ func (r *Redaction) Add(ctx context.Context, positions []Position) error {
 	if err != nil {
 		return err
 	}
-	if sealed, err = pgx.AppendRows(sealed, rows, pgx.RowTo[Position]); err != nil {
+	if sealed, err = pgx.AppendRows(sealed, rows, pgx.RowTo[domain.Position]); err != nil {
 		return err
 	}
 	var event rowEvent
-	return readEvents(ctx, r.tx, sealed, func(position Position, row [][]byte) error {
+	return readEvents(ctx, r.tx, sealed, func(position domain.Position, row [][]byte) error {
 		if s := r.segments.At(position); s == nil {
 			r.immutableDigests[position] = immutableFieldsDigest(row)
 		} else if c, member := s.Current(event.decode(row, nil)); member {
@@ -81,20 +82,20 @@ func (r *Redaction) Add(ctx context.Context, positions []Position) error {
 	})
 }
 
-func immutableFieldsDigest(row [][]byte) Digest {
+func immutableFieldsDigest(row [][]byte) domain.Digest {
 	return sha256.Sum256(fmt.Appendf(nil, "%q%q%q", row[routingKeyColumn], row[contentTypeColumn], row[dataColumn]))
 }
 
 // Limited reports whether an earlier release has sealed an event. Then only its payload and headers
 // can be erased, and the message.erased event must have their digests.
-func (r *Redaction) Limited(position Position) bool {
+func (r *Redaction) Limited(position domain.Position) bool {
 	_, limited := r.immutableDigests[position]
 	return limited
 }
 
 // Finish records the changes in log.resealed events. A payload may only have been removed.
 func (r *Redaction) Finish(ctx context.Context, actor string) error {
-	positions := make([]Position, 0, len(r.sealedCommitments)+len(r.immutableDigests))
+	positions := make([]domain.Position, 0, len(r.sealedCommitments)+len(r.immutableDigests))
 	for position := range r.sealedCommitments {
 		positions = append(positions, position)
 	}
@@ -106,7 +107,7 @@ func (r *Redaction) Finish(ctx context.Context, actor string) error {
 		earlier[i] = len(s.Rewrites)
 	}
 	var event rowEvent
-	err := readEvents(ctx, r.tx, positions, func(position Position, row [][]byte) error {
+	err := readEvents(ctx, r.tx, positions, func(position domain.Position, row [][]byte) error {
 		if !r.Limited(position) {
 			return r.segments.At(position).Redact(r.sealedCommitments[position], event.decode(row, nil))
 		}

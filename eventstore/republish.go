@@ -1,21 +1,25 @@
 package eventstore
 
-import "time"
+import (
+	"time"
+
+	"leat/eventstore/domain"
+)
 
 // Republish describes the republishing of a range of past messages, and its progress.
 type Republish struct {
-	ID         Position // position of the republish.started event, by which the republish is resumed; 0 for a dry run
-	Source     string   // name of the channel that held the messages
+	ID         domain.Position // position of the republish.started event, by which the republish is resumed; 0 for a dry run
+	Source     string          // name of the channel that held the messages
 	Target     string
-	From, To   Position // log range to republish; To is capped at the log's readable end at the start
-	Rate       int      // messages per second; 0: no limit
-	Messages   int64    // published messages; in a dry run, messages that would be published
-	Bytes      int64    // total payload bytes of the republished messages
-	Copies     int64    // copies in all target channels; links may lead to several
-	Dead       int64    // copies that went to the dead letters, because the circuit of their key is not closed
-	Unroutable int64    // messages that were skipped, because no link takes them
-	Gone       int64    // messages that were skipped, because their payload has left the log
-	Done       float64  // share of the range that is done, from 0 to 1
+	From, To   domain.Position // log range to republish; To is capped at the log's readable end at the start
+	Rate       int             // messages per second; 0: no limit
+	Messages   int64           // published messages; in a dry run, messages that would be published
+	Bytes      int64           // total payload bytes of the republished messages
+	Copies     int64           // copies in all target channels; links may lead to several
+	Dead       int64           // copies that went to the dead letters, because the circuit of their key is not closed
+	Unroutable int64           // messages that were skipped, because no link takes them
+	Gone       int64           // messages that were skipped, because their payload has left the log
+	Done       float64         // share of the range that is done, from 0 to 1
 	Finished   bool
 	StartedAt  time.Time
 	ChangedAt  time.Time // time of the last page or resume

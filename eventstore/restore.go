@@ -12,12 +12,14 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"leat/eventstore/domain"
 )
 
 // restoreCanary is what the last check has seen: a message, whose loss means that the database has been set back, and which
 // copy of the log the database was.
 type restoreCanary struct {
-	lastSeenPosition    *Position
+	lastSeenPosition    *domain.Position
 	lastSeenPublishedAt *time.Time
 	copyID              *string
 	checkedAt           *time.Time // by the database's clock
@@ -70,7 +72,7 @@ func endpointsOf(config *pgconn.Config) (endpoints []string) {
 
 func (s *Store) detectRestore(ctx context.Context, db querier, starting bool) error {
 	var (
-		epoch    Position
+		epoch    domain.Position
 		restored bool
 		cluster  bool
 		next     restoreCanary

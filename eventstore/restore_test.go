@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/projections"
 )
@@ -44,9 +45,9 @@ func TestNoticeRestore(t *testing.T) {
 		if err == nil {
 			return 0
 		}
-		var e *eventstore.Error
+		var e *domain.Error
 		require.ErrorAs(t, eventstore.FromPg(err), &e)
-		require.Equal(t, eventstore.EpochChanged, e.Code)
+		require.Equal(t, domain.EpochChanged, e.Code)
 		return int64(e.Resume.Offset)
 	}
 	epoch := func() int64 { return one[int64](t, c.pool, `select epoch from leat_core.find_start('s')`) }
@@ -92,13 +93,13 @@ func TestNoticeRestore(t *testing.T) {
 
 // checkTracer notes the message that a check looks for, and calls after when its statement has returned.
 type checkTracer struct {
-	sought *eventstore.Position
+	sought *domain.Position
 	after  func()
 }
 
 func (c *checkTracer) TraceQueryStart(ctx context.Context, _ *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
 	if strings.HasPrefix(data.SQL, "-- eventstore.detectRestore\n") {
-		c.sought = data.Args[1].(*eventstore.Position)
+		c.sought = data.Args[1].(*domain.Position)
 	}
 	return ctx
 }
@@ -123,7 +124,7 @@ func TestOverlappingChecksKeepTheLastMessage(t *testing.T) {
 	for range 2 {
 		require.NoError(t, c.store.NoticeRestoreOn(t.Context(), slow))
 	}
-	last := one[eventstore.Position](t, c.pool, `select position from leat.events where kind = 'message.published'`)
+	last := one[domain.Position](t, c.pool, `select position from leat.events where kind = 'message.published'`)
 	require.Equal(t, &last, tracer.sought)
 }
 
@@ -144,7 +145,7 @@ func TestCopies(t *testing.T) {
 	}
 	const nothing = "singleton = true"
 	require.Equal(t, "new", after(nothing, running))
-	require.ErrorIs(t, running.TakeOverArchive(t.Context()), &eventstore.Error{Code: eventstore.NotFound})
+	require.ErrorIs(t, running.TakeOverArchive(t.Context()), &domain.Error{Code: domain.NotFound})
 	require.Empty(t, after("timeline = 0", running), "a failover, although nothing was ever published")
 	require.Empty(t, after("branch = 'a'", running), "a restore in place on Neon")
 	require.EqualValues(t, 2, one[int64](t, pool, `select count(*) from leat.events where kind = 'log.restored'`))

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/domain"
 )
 
 // retentionLockWait is how long retention waits for readers of the log.
@@ -40,14 +42,14 @@ type Retention struct {
 
 // logState extends LogState with the details that retention needs to drop partitions.
 type logState struct {
-	LogState
-	pins                []LogPin
-	settledBeforePins   Position
+	domain.LogState
+	pins                []domain.LogPin
+	settledBeforePins   domain.Position
 	now                 time.Time
 	hasHashChain        bool
-	archivedTo          *Position // progress of continuous archiving; nil if it is off
-	archiveCheckedTo    Position  // the archiver has just found its files intact up to here
-	keptEventsUnchecked bool      // the archiver has yet to check the files of events that compaction has kept
+	archivedTo          *domain.Position // progress of continuous archiving; nil if it is off
+	archiveCheckedTo    domain.Position  // the archiver has just found its files intact up to here
+	keptEventsUnchecked bool             // the archiver has yet to check the files of events that compaction has kept
 }
 
 const logBeginSQL = `-- eventstore.logBegin
@@ -98,18 +100,20 @@ from leat_core.log_pins($1) p
 order by p.pin`
 
 // State returns the log's partitions, and what keeps this Retention from dropping each of them.
-func (r *Retention) State(ctx context.Context) (LogState, error) { return r.Store.LogState(ctx, r) }
+func (r *Retention) State(ctx context.Context) (domain.LogState, error) {
+	return r.Store.LogState(ctx, r)
+}
 
 // LogState returns the partitions of the log, and what keeps each of them under the
 // settings of a retention.
-func (s *Store) LogState(ctx context.Context, r *Retention) (LogState, error) {
+func (s *Store) LogState(ctx context.Context, r *Retention) (domain.LogState, error) {
 	state, err := s.logState(ctx, r, nil, true)
 	return state.LogState, err
 }
 
 // BriefLogState is like LogState, but does not report the partitions that messages and dedup IDs still need, because
 // the cost of finding them grows with the backlog.
-func (s *Store) BriefLogState(ctx context.Context, r *Retention) (LogState, error) {
+func (s *Store) BriefLogState(ctx context.Context, r *Retention) (domain.LogState, error) {
 	state, err := s.logState(ctx, r, nil, false)
 	return state.LogState, err
 }
@@ -129,7 +133,7 @@ func (s *Store) logState(ctx context.Context, r *Retention, next *logStateOption
 		if err != nil {
 			return err
 		}
-		if state.pins, err = pgx.CollectRows(rows, pgx.RowToStructByPos[LogPin]); err != nil {
+		if state.pins, err = pgx.CollectRows(rows, pgx.RowToStructByPos[domain.LogPin]); err != nil {
 			return err
 		}
 		if _, err := tx.Exec(ctx, forceIndexScansSQL); err != nil {
@@ -142,7 +146,7 @@ func (s *Store) logState(ctx context.Context, r *Retention, next *logStateOption
 		if rows, err = tx.Query(ctx, logPartitionsSQL, args...); err != nil {
 			return err
 		}
-		state.Partitions, err = pgx.CollectRows(rows, func(row pgx.CollectableRow) (p LogPartition, err error) {
+		state.Partitions, err = pgx.CollectRows(rows, func(row pgx.CollectableRow) (p domain.LogPartition, err error) {
 			err = row.Scan(&p.Name, &p.Low, &p.High, &p.Bytes, &p.Events, &p.FirstAt, &p.LastAt, &p.Settled, &state.hasHashChain, &p.Sealed, &p.Digest, &p.Archived)
 			return p, err
 		})
@@ -152,7 +156,7 @@ func (s *Store) logState(ctx context.Context, r *Retention, next *logStateOption
 		return state, fmt.Errorf("look at the partitions of the log: %w", FromPg(err))
 	}
 	if next != nil && next.oldestPinned {
-		state.pins = append(state.pins, LogPin{What: "messages"})
+		state.pins = append(state.pins, domain.LogPin{What: "messages"})
 	}
 	for i := range state.Partitions {
 		r.recordPinReasons(&state, &state.Partitions[i])
@@ -161,10 +165,10 @@ func (s *Store) logState(ctx context.Context, r *Retention, next *logStateOption
 }
 
 // recordPinReasons records the reasons why a partition cannot be dropped.
-func (r *Retention) recordPinReasons(state *logState, p *LogPartition) {
+func (r *Retention) recordPinReasons(state *logState, p *domain.LogPartition) {
 	add := func(pinned bool, what string) {
 		if pinned {
-			p.Pins = append(p.Pins, LogPin{What: what, Position: p.Low})
+			p.Pins = append(p.Pins, domain.LogPin{What: what, Position: p.Low})
 		}
 	}
 	if state.archivedTo != nil {
@@ -185,7 +189,7 @@ func (r *Retention) recordPinReasons(state *logState, p *LogPartition) {
 
 // ageOf returns the age of a partition's last event. If that is dated in the future, by a clock that was ahead, the event is
 // at least as old as a later one with a plausible date.
-func (s *logState) ageOf(p *LogPartition) time.Duration {
+func (s *logState) ageOf(p *domain.LogPartition) time.Duration {
 	if !p.LastAt.After(s.now) {
 		return s.now.Sub(*p.LastAt)
 	}
@@ -204,7 +208,7 @@ select leat_core.checkpoint(0)`
 
 // Drop drops the expired events that nothing needs, and returns the position up to which it did so,
 // or 0 if it dropped nothing. It rolls the statistics of these events up into hours. Call it every minute.
-func (r *Retention) Drop(ctx context.Context) (dropped Position, err error) {
+func (r *Retention) Drop(ctx context.Context) (dropped domain.Position, err error) {
 	for r.Age > 0 {
 		to, err := r.checkArchiveAndCompact(ctx)
 		if err != nil || to == 0 {
@@ -259,14 +263,14 @@ select exists (
 
 // compactOnce runs one compaction, which removes unneeded events from expired partitions. If check is set and only
 // unverified archive files prevent that, it has them verified first.
-func (r *Retention) compactOnce(ctx context.Context, check bool) (Position, error) {
+func (r *Retention) compactOnce(ctx context.Context, check bool) (domain.Position, error) {
 	var expired bool
 	next := &logStateOptions{maxDigestLookups: 2 * maxCompactionPartitions}
 	if err := r.Store.pool.QueryRow(ctx, retentionDueSQL, r.Age).Scan(&expired, &next.oldestPinned); err != nil || (!expired && next.oldestPinned) {
 		return 0, FromPg(err)
 	}
 	state, err := r.Store.logState(ctx, r, next, false)
-	if err == nil && state.hasHashChain && !slices.ContainsFunc(state.Partitions, func(p LogPartition) bool { return p.Digest != nil }) {
+	if err == nil && state.hasHashChain && !slices.ContainsFunc(state.Partitions, func(p domain.LogPartition) bool { return p.Digest != nil }) {
 		next.maxDigestLookups = math.MaxInt32 // search all partitions: after a restore, hash chain seals may not align with them
 		state, err = r.Store.logState(ctx, r, next, false)
 	}
@@ -313,7 +317,7 @@ update leat.archiver set wanted_to = $1 where wanted_to is distinct from $1`
 // dropping those would not advance the start of the log, it requests verification of the next files.
 func (r *Retention) countArchiveChecked(ctx context.Context, state *logState, n int) (int, error) {
 	checked := *state
-	if i := slices.IndexFunc(state.Partitions, func(p LogPartition) bool { return p.High > max(state.Begin, state.archiveCheckedTo+1) }); i >= 0 {
+	if i := slices.IndexFunc(state.Partitions, func(p domain.LogPartition) bool { return p.High > max(state.Begin, state.archiveCheckedTo+1) }); i >= 0 {
 		checked.Partitions = state.Partitions[:i]
 	}
 	ready := r.countDroppable(&checked)
@@ -329,8 +333,8 @@ func (r *Retention) countArchiveChecked(ctx context.Context, state *logState, n 
 	return ready, nil
 }
 
-func pinnedBy(p *LogPartition, what string) bool {
-	return slices.ContainsFunc(p.Pins, func(pin LogPin) bool { return pin.What == what })
+func pinnedBy(p *domain.LogPartition, what string) bool {
+	return slices.ContainsFunc(p.Pins, func(pin domain.LogPin) bool { return pin.What == what })
 }
 
 // countDroppable returns how many partitions the next compaction covers, ignoring the pins (reasons to keep a partition)
@@ -339,7 +343,7 @@ func pinnedBy(p *LogPartition, what string) bool {
 func (r *Retention) countDroppable(state *logState, but ...string) (n int) {
 	var size, count int64
 	for i, p := range state.Partitions {
-		if slices.ContainsFunc(p.Pins, func(pin LogPin) bool { return pin.Blocks() && !slices.Contains(but, pin.What) }) {
+		if slices.ContainsFunc(p.Pins, func(pin domain.LogPin) bool { return pin.Blocks() && !slices.Contains(but, pin.What) }) {
 			break
 		}
 		if p.High <= state.Begin {
@@ -357,7 +361,7 @@ func (r *Retention) countDroppable(state *logState, but ...string) (n int) {
 			}
 		}
 	}
-	if slices.ContainsFunc(state.pins, func(pin LogPin) bool {
+	if slices.ContainsFunc(state.pins, func(pin domain.LogPin) bool {
 		return pin.Blocks() && pin.Position < state.Begin && !slices.Contains(but, pin.What)
 	}) {
 		return 0 // something still needs the already compacted events, which blocks all compaction
@@ -370,7 +374,7 @@ select leat_core.take_snapshot($1) is not null`
 
 // snapshotQueues saves the contents of the queues as of a position, before retention drops the events needed to
 // reconstruct them.
-func (r *Retention) snapshotQueues(ctx context.Context, to Position) error {
+func (r *Retention) snapshotQueues(ctx context.Context, to domain.Position) error {
 	for more := true; more; {
 		if err := r.Store.pool.QueryRow(ctx, takeSnapshotSQL, to).Scan(&more); err != nil {
 			return fmt.Errorf("take a view snapshot: %w", FromPg(err))
@@ -410,12 +414,12 @@ func (r *Retention) awaitLongReaders(ctx context.Context, tables []string) error
 	return awaitLockHolders(ctx, r.Store.pool, time.Now().Add(retentionLockWait), tables, &scans)
 }
 
-func (r *Retention) compactThrough(ctx context.Context, state *logState, last *LogPartition) (Position, error) {
+func (r *Retention) compactThrough(ctx context.Context, state *logState, last *domain.LogPartition) (domain.Position, error) {
 	c := compaction{state: state, nextDrop: logDroppedData{From: state.Partitions[0].Low, To: max(last.High, state.Begin) - 1}}
 	c.nextDrop.Retention = r.Age.String()
 	c.nextDrop.Archived = r.Archived || state.archivedTo != nil
 	if last.High > state.Begin && last.Digest != nil {
-		digest, err := ParseDigest(*last.Digest)
+		digest, err := domain.ParseDigest(*last.Digest)
 		if err != nil {
 			return 0, err
 		}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -21,7 +21,7 @@ func TestRetentionLeavesLaterPartitionsAlone_Long(t *testing.T) {
 	release := dbtest.BlockPartition(t, c.pool, 4)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	for _, want := range []eventstore.Position{2 * dbtest.AgedPartition, 0} {
+	for _, want := range []domain.Position{2 * dbtest.AgedPartition, 0} {
 		to, err := c.retention().Drop(ctx)
 		require.NoError(t, err)
 		require.Equal(t, want, to)

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/projections"
 )
@@ -40,7 +41,7 @@ func (c *chain) retention() *eventstore.Retention {
 	return &eventstore.Retention{Store: c.store, Age: time.Nanosecond}
 }
 
-func (c *chain) drop() eventstore.Position {
+func (c *chain) drop() domain.Position {
 	c.t.Helper()
 	to, err := c.retention().Drop(c.t.Context())
 	require.NoError(c.t, err)
@@ -212,7 +213,7 @@ func TestRetentionAndChain_Long(t *testing.T) {
 	require.Zero(t, to)
 	state, err := retention.State(t.Context())
 	require.NoError(t, err)
-	require.True(t, slices.ContainsFunc(state.Partitions[0].Pins, func(p eventstore.LogPin) bool { return p.What == "unsealed" }))
+	require.True(t, slices.ContainsFunc(state.Partitions[0].Pins, func(p domain.LogPin) bool { return p.What == "unsealed" }))
 	require.NoError(t, c.store.SealAll(t.Context(), 0))
 	before := c.verify(nil)
 	c.exec(`select leat_core.append('log.archived', null, 'test', '{}', '{"from": 1, "to": 1500}')`)
@@ -230,7 +231,7 @@ func TestRetentionAndChain_Long(t *testing.T) {
 
 	c.exec(`drop table leat.events_` + "2049")
 	kinds, faults := c.faults()
-	require.Contains(t, kinds, eventstore.FaultRemoved)
+	require.Contains(t, kinds, domain.FaultRemoved)
 	require.EqualValues(t, 2*smallPartition+1, faults[0].From)
 }
 
@@ -245,7 +246,7 @@ func TestRetentionDoesNotWait_Long(t *testing.T) {
 	_, err = open.Exec(t.Context(), `select leat.publish('q', 'x')`)
 	require.NoError(t, err)
 	_, err = c.retention().Drop(t.Context())
-	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.Busy})
+	require.ErrorIs(t, err, &domain.Error{Code: domain.Busy})
 	require.NoError(t, open.Commit(t.Context()))
 	require.NotZero(t, c.drop())
 	c.whole()
@@ -269,7 +270,7 @@ func TestRetentionPausesSealsAndVerifications_Long(t *testing.T) {
 	}
 	running.Go(func() error { return c.store.ScanUntil(ctx, scanning.Done()) })
 	awaitScanLock("granted")
-	var dropped eventstore.Position
+	var dropped domain.Position
 	running.Go(func() (err error) {
 		dropped, err = c.retention().Drop(ctx)
 		return err
@@ -279,7 +280,7 @@ func TestRetentionPausesSealsAndVerifications_Long(t *testing.T) {
 	require.Nil(t, c.seal())
 	limited, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
-	_, err := c.store.VerifyChain(limited, eventstore.ChainPoint{}, nil)
+	_, err := c.store.VerifyChain(limited, domain.ChainPoint{}, nil)
 	require.Error(t, err, "a verification has not waited")
 	finish()
 	require.NoError(t, running.Wait())
@@ -314,9 +315,9 @@ func TestRetentionOvertakesAVerification(t *testing.T) {
 	require.NoError(t, c.store.SealAll(t.Context(), 0))
 	dropped := c.drop()
 	_, err := c.store.VerifyChain(t.Context(), page.End, nil)
-	var gone *eventstore.Error
+	var gone *domain.Error
 	require.ErrorAs(t, err, &gone)
-	require.Equal(t, eventstore.EventsGone, gone.Code)
+	require.Equal(t, domain.EventsGone, gone.Code)
 	require.Equal(t, dropped+1, gone.First)
 	require.Empty(t, c.verify(nil).Faults)
 }

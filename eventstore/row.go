@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"time"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -14,26 +15,26 @@ const postgresEpoch = 946_684_800_000_000
 // previous result, which also aliases the row's bytes.
 type rowEvent struct {
 	wire.Event
-	channel ChannelID
+	channel domain.ChannelID
 
-	offset           Offset
+	offset           domain.Offset
 	priority         int
 	dueAt, expiresAt time.Time
 	routingKey       string
 	payload          []byte
 }
 
-func (e *rowEvent) decode(row [][]byte, names map[ChannelID]string) *wire.Event {
-	e.Position = Position(decodeInteger(row[positionColumn]))
-	e.Delivery = Position(decodeInteger(row[deliveryColumn]))
+func (e *rowEvent) decode(row [][]byte, names map[domain.ChannelID]string) *wire.Event {
+	e.Position = domain.Position(decodeInteger(row[positionColumn]))
+	e.Delivery = domain.Position(decodeInteger(row[deliveryColumn]))
 	e.At = timeOf(row[atColumn])
-	e.channel = ChannelID(decodeInteger(row[channelColumn]))
+	e.channel = domain.ChannelID(decodeInteger(row[channelColumn]))
 	e.Channel = names[e.channel]
 	setIfChanged(&e.Kind, row[kindColumn])
 	setIfChanged(&e.Actor, row[actorColumn])
 	setIfChanged(&e.ContentType, row[contentTypeColumn])
 	setIfChanged(&e.routingKey, row[routingKeyColumn])
-	e.offset = Offset(decodeInteger(row[offsetColumn]))
+	e.offset = domain.Offset(decodeInteger(row[offsetColumn]))
 	e.priority = int(decodeInteger(row[priorityColumn]))
 	e.dueAt = timeOf(row[dueAtColumn])
 	e.expiresAt = timeOf(row[expiresAtColumn])
@@ -53,7 +54,7 @@ func (e *rowEvent) decode(row [][]byte, names map[ChannelID]string) *wire.Event 
 }
 
 // appendLine appends a row as GET /v1/events returns it, with the defaults that the log omits.
-func (e *rowEvent) appendLine(lines []byte, row [][]byte, names map[ChannelID]string) []byte {
+func (e *rowEvent) appendLine(lines []byte, row [][]byte, names map[domain.ChannelID]string) []byte {
 	event := *e.decode(row, names)
 	if event.Kind != string(MessagePublished) {
 		event.Content = wire.Content{Headers: event.Headers}
@@ -66,7 +67,7 @@ func (e *rowEvent) appendLine(lines []byte, row [][]byte, names map[ChannelID]st
 		event.Headers = []byte("{}")
 	}
 	event.Priority = &e.priority
-	event.Messages = []MessageID{MessageID(event.Position)}
+	event.Messages = []domain.MessageID{domain.MessageID(event.Position)}
 	event.Content = wire.NewContent(e.payload, event.ContentType, event.Headers)
 	return event.AppendLine(lines)
 }
@@ -108,28 +109,28 @@ func cutValue(b []byte) (value, rest []byte) {
 }
 
 // appendIDs decodes a bigint[]: dimensions, a flag, the type, two numbers for each dimension, and the elements.
-func appendIDs(ids []MessageID, array []byte) []MessageID {
+func appendIDs(ids []domain.MessageID, array []byte) []domain.MessageID {
 	if array == nil {
 		return ids
 	}
 	for rest := array[12+8*decodeInteger(array[:4]):]; len(rest) > 0; {
 		var id []byte
 		id, rest = cutValue(rest)
-		ids = append(ids, MessageID(decodeInteger(id)))
+		ids = append(ids, domain.MessageID(decodeInteger(id)))
 	}
 	return ids
 }
 
 // appendRanges decodes an int8multirange: the count, and for each range its flags and finite bounds.
-func appendRanges(ranges [][2]MessageID, multirange []byte) [][2]MessageID {
+func appendRanges(ranges [][2]domain.MessageID, multirange []byte) [][2]domain.MessageID {
 	for rest := multirange[min(4, len(multirange)):]; len(rest) > 0; {
 		var one []byte
 		one, rest = cutValue(rest)
-		bounds := [2]MessageID{}
+		bounds := [2]domain.MessageID{}
 		for i, left := 0, one[1:]; len(left) > 0; i++ {
 			var bound []byte
 			bound, left = cutValue(left)
-			bounds[i] = MessageID(decodeInteger(bound)) - MessageID(i) // the upper bound is exclusive
+			bounds[i] = domain.MessageID(decodeInteger(bound)) - domain.MessageID(i) // the upper bound is exclusive
 		}
 		ranges = append(ranges, bounds)
 	}

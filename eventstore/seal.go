@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/domain"
 )
 
 // SealAll appends log.sealed events until the log is sealed as far as it reached when the call began. Each has a digest of
@@ -80,13 +82,13 @@ select set_config('synchronous_commit', replace(current_setting('synchronous_com
 // Seal appends one seal if there are many new events, or if one of them is older than age. Otherwise, or if another
 // session is sealing or dropping partitions, it returns nil. Once a seal has committed, it and all events that it covers are
 // durable.
-func (s *Store) Seal(ctx context.Context, age time.Duration) (seal *Seal, err error) {
+func (s *Store) Seal(ctx context.Context, age time.Duration) (seal *domain.Seal, err error) {
 	seal, _, _, err = s.trySeal(ctx, age)
 	return seal, err
 }
 
 // trySeal also returns the end of the log before the seal.
-func (s *Store) trySeal(ctx context.Context, age time.Duration) (seal *Seal, end Position, busy bool, err error) {
+func (s *Store) trySeal(ctx context.Context, age time.Duration) (seal *domain.Seal, end domain.Position, busy bool, err error) {
 	var ours bool
 	err = s.withIndexScans(ctx, func(tx pgx.Tx) error {
 		if err := tx.QueryRow(ctx, trySealLockSQL).Scan(&ours, &end); err != nil || !ours {
@@ -101,10 +103,10 @@ func (s *Store) trySeal(ctx context.Context, age time.Duration) (seal *Seal, end
 	return seal, end, !ours, nil
 }
 
-func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {
+func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*domain.Seal, error) {
 	var (
 		ended    bool
-		to, high Position
+		to, high domain.Position
 		previous *string
 		oldest   *time.Duration
 	)
@@ -119,9 +121,9 @@ func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {
 	if !ended && (oldest == nil || (*oldest >= 0 && *oldest < age && high-to < maxEventsPerSeal)) {
 		return nil, nil
 	}
-	seal := &Seal{From: to + 1, Algorithm: sealAlgorithm}
+	seal := &domain.Seal{From: to + 1, Algorithm: sealAlgorithm}
 	if previous != nil {
-		if seal.Previous, err = ParseDigest(*previous); err != nil {
+		if seal.Previous, err = domain.ParseDigest(*previous); err != nil {
 			return nil, err
 		}
 	}
@@ -138,7 +140,7 @@ func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {
 
 // hashEventsIntoSeal hashes events into the seal's block digests and Merkle tree segment. It reads from the seal's start up to
 // high, or until the seal is full.
-func hashEventsIntoSeal(ctx context.Context, tx pgx.Tx, s *Seal, high Position) error {
+func hashEventsIntoSeal(ctx context.Context, tx pgx.Tx, s *domain.Seal, high domain.Position) error {
 	names, err := channelNames(ctx, tx, s.From-1, high, new(maxEventsPerSeal))
 	if err != nil {
 		return err
@@ -159,10 +161,10 @@ func hashEventsIntoSeal(ctx context.Context, tx pgx.Tx, s *Seal, high Position) 
 }
 
 // rowSource calls visit with the raw columns of up to limit events in (after, to], in order.
-type rowSource func(after, to Position, limit int, visit func(row [][]byte) error) error
+type rowSource func(after, to domain.Position, limit int, visit func(row [][]byte) error) error
 
 func logRows(ctx context.Context, tx pgx.Tx) rowSource {
-	return func(after, to Position, limit int, visit func([][]byte) error) error {
+	return func(after, to domain.Position, limit int, visit func([][]byte) error) error {
 		return readRange(ctx, tx, after, to, limit, visit)
 	}
 }
@@ -176,13 +178,13 @@ func unsaltedHasher(erased erasedMessages, format1 bool) func(*blockHasher, [][]
 		return (*blockHasher).addFormat1
 	}
 	return func(b *blockHasher, row [][]byte) {
-		c, _ := erased.contentDigestsOf(Position(decodeInteger(row[positionColumn])), row) // any fault is left for verification to report
+		c, _ := erased.contentDigestsOf(domain.Position(decodeInteger(row[positionColumn])), row) // any fault is left for verification to report
 		b.add(row, c)
 	}
 }
 
 // digestBlocks computes a seal's block digests, reading events from rows and hashing each with add.
-func digestBlocks(s *Seal, rows rowSource, add func(*blockHasher, [][]byte), high Position) error {
+func digestBlocks(s *domain.Seal, rows rowSource, add func(*blockHasher, [][]byte), high domain.Position) error {
 	var b blockHasher
 	for to := s.From - 1; to < high; {
 		last := to
@@ -217,9 +219,9 @@ func digestBlocks(s *Seal, rows rowSource, add func(*blockHasher, [][]byte), hig
 const lastSealSQL = "-- eventstore.lastSeal" + newestSealSQL
 
 // LastSeal returns the last seal of the chain and its time, or nil if the log has no seal.
-func (s *Store) LastSeal(ctx context.Context) (*Seal, time.Time, error) {
+func (s *Store) LastSeal(ctx context.Context) (*domain.Seal, time.Time, error) {
 	var (
-		event Position
+		event domain.Position
 		at    time.Time
 		data  []byte
 	)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 )
 
@@ -19,14 +20,14 @@ import (
 type sealReader struct {
 	tx       pgx.Tx
 	appender *treeAppender
-	size     int64                      // of the events that were read
-	large    map[Position]*largePayload // of the current block
+	size     int64                             // of the events that were read
+	large    map[domain.Position]*largePayload // of the current block
 }
 
 type largePayload struct {
 	size       int64
 	salt       tree.Salt
-	commitment Digest
+	commitment domain.Digest
 }
 
 // readUnsealedSQL leaves out the large payloads, and has their sizes in a further column.
@@ -36,13 +37,13 @@ select ` + columnsBeforePayload + `case when octet_length(e.payload) <= 4096 the
 
 // rows returns the source of the seal's blocks. Its visitor has to pass each row to add.
 func (r *sealReader) rows(ctx context.Context) rowSource {
-	return func(after, to Position, limit int, visit func([][]byte) error) error {
+	return func(after, to domain.Position, limit int, visit func([][]byte) error) error {
 		var (
 			waiting [][][]byte // the rows from the first large payload on
 			full    bool
 		)
 		segment := r.appender.segment
-		r.large = map[Position]*largePayload{}
+		r.large = map[domain.Position]*largePayload{}
 		err := queryRange(ctx, r.tx, readUnsealedSQL, columnCount+1, after, to, limit, func(row [][]byte) error {
 			omitted := decodeInteger(row[columnCount])
 			row = row[:columnCount]
@@ -54,7 +55,7 @@ func (r *sealReader) rows(ctx context.Context) rowSource {
 				return nil // an error would close the connection
 			case omitted > 0:
 				salt := segment.Salt(segment.Size+int64(len(waiting)), tree.Payload)
-				r.large[Position(decodeInteger(row[positionColumn]))] = &largePayload{size: omitted, salt: salt}
+				r.large[domain.Position(decodeInteger(row[positionColumn]))] = &largePayload{size: omitted, salt: salt}
 			case len(waiting) == 0:
 				return visit(row)
 			}
@@ -88,7 +89,7 @@ select p.position,
        (select sha256(p.salt || e.payload) from leat.events e where e.position = p.position and e.position > $3 and e.position <= $4)
 from unnest($1::bigint[], $2::bytea[]) p (position, salt)`
 
-func (r *sealReader) commitLargePayloads(ctx context.Context, after, to Position) error {
+func (r *sealReader) commitLargePayloads(ctx context.Context, after, to domain.Position) error {
 	var (
 		positions []int64
 		salts     [][]byte
@@ -98,15 +99,15 @@ func (r *sealReader) commitLargePayloads(ctx context.Context, after, to Position
 		salts = append(salts, r.large[position].salt[:])
 	}
 	var (
-		position   Position
+		position   domain.Position
 		commitment []byte
 	)
 	rows, _ := r.tx.Query(ctx, commitPayloadsSQL, pgx.QueryExecModeCacheDescribe, positions, salts, after, to)
 	_, err := pgx.ForEachRow(rows, []any{&position, &commitment}, func() error {
-		if len(commitment) != len(Digest{}) {
+		if len(commitment) != len(domain.Digest{}) {
 			return fmt.Errorf("the payload of event %d is gone", position)
 		}
-		r.large[position].commitment = Digest(commitment)
+		r.large[position].commitment = domain.Digest(commitment)
 		return nil
 	})
 	return err
@@ -114,7 +115,7 @@ func (r *sealReader) commitLargePayloads(ctx context.Context, after, to Position
 
 // add adds a row to its block, and to the Merkle tree.
 func (r *sealReader) add(b *blockHasher, row [][]byte) {
-	payload := r.large[Position(decodeInteger(row[positionColumn]))]
+	payload := r.large[domain.Position(decodeInteger(row[positionColumn]))]
 	if payload == nil {
 		r.appender.add(b, row)
 		return

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -59,7 +60,7 @@ func (c *chain) append(n int) {
 		from generate_series(1, $1) i`, n)
 }
 
-func (c *chain) seal() *eventstore.Seal {
+func (c *chain) seal() *domain.Seal {
 	c.t.Helper()
 	seal, err := c.store.Seal(c.t.Context(), 0)
 	require.NoError(c.t, err)
@@ -67,7 +68,7 @@ func (c *chain) seal() *eventstore.Seal {
 }
 
 // sealUnsalted seals as earlier releases did.
-func (c *chain) sealUnsalted() *eventstore.Seal {
+func (c *chain) sealUnsalted() *domain.Seal {
 	c.t.Helper()
 	seal, err := c.store.SealUnsalted(c.t.Context())
 	require.NoError(c.t, err)
@@ -75,7 +76,7 @@ func (c *chain) sealUnsalted() *eventstore.Seal {
 }
 
 // verify verifies all pages.
-func (c *chain) verify(expect *eventstore.Digest) (all eventstore.ChainPage) {
+func (c *chain) verify(expect *domain.Digest) (all domain.ChainPage) {
 	c.t.Helper()
 	at, err := c.store.ChainStart(c.t.Context())
 	require.NoError(c.t, err)
@@ -96,7 +97,7 @@ func (c *chain) verify(expect *eventstore.Digest) (all eventstore.ChainPage) {
 }
 
 // faults verifies the log and returns the faults.
-func (c *chain) faults() (kinds []eventstore.FaultKind, all []eventstore.ChainFault) {
+func (c *chain) faults() (kinds []domain.FaultKind, all []domain.ChainFault) {
 	c.t.Helper()
 	all = c.verify(nil).Faults
 	for _, f := range all {
@@ -131,7 +132,7 @@ func TestSeal(t *testing.T) {
 	require.Equal(t, first.Bytes+second.Bytes, found.Bytes)
 	require.Equal(t, second.Digest, found.End.Digest)
 	require.True(t, c.verify(&first.Digest).Met)
-	require.False(t, c.verify(&eventstore.Digest{1}).Met)
+	require.False(t, c.verify(&domain.Digest{1}).Met)
 
 	young, err := c.store.Seal(t.Context(), time.Hour)
 	require.NoError(t, err)
@@ -158,7 +159,7 @@ func TestTamperingIsFound(t *testing.T) {
 	// Tamper with one byte of a payload.
 	c.tamper(`update leat.events set payload = set_byte(payload, 0, 121) where position = 2049`)
 	kinds, faults := c.faults()
-	require.Equal(t, []eventstore.FaultKind{eventstore.FaultChanged}, kinds)
+	require.Equal(t, []domain.FaultKind{domain.FaultChanged}, kinds)
 	require.EqualValues(t, 2049, faults[0].From)
 	require.EqualValues(t, 3072, faults[0].To)
 	undo(`update leat.events set payload = set_byte(payload, 0, 120) where position = 2049`)
@@ -171,13 +172,13 @@ func TestTamperingIsFound(t *testing.T) {
 	} {
 		c.tamper(`update leat.events set ` + column + ` = ` + values[0] + ` where position = 7`)
 		kinds, _ := c.faults()
-		require.Equal(t, []eventstore.FaultKind{eventstore.FaultChanged}, kinds, column)
+		require.Equal(t, []domain.FaultKind{domain.FaultChanged}, kinds, column)
 		c.tamper(`update leat.events set ` + column + ` = ` + values[1] + ` where position = 7`)
 	}
 	// Verification must detect a deleted event and an inserted one.
 	c.tamper(`update leat.events set position = 8000000 where position = $1`, second.From+10)
 	kinds, faults = c.faults()
-	require.Equal(t, []eventstore.FaultKind{eventstore.FaultRemoved}, kinds)
+	require.Equal(t, []domain.FaultKind{domain.FaultRemoved}, kinds)
 	require.Equal(t, second.From, faults[0].From)
 	c.tamper(`update leat.events set position = $1 where position = 8000000`, second.From+10)
 	c.exec(`select setval('leat.position_seq', last_value + 10) from leat.position_seq`)
@@ -185,24 +186,24 @@ func TestTamperingIsFound(t *testing.T) {
 	fourth := c.seal()
 	c.tamper(`insert into leat.events (position, kind, actor) values ($1, 'link.deleted', 'nobody')`, fourth.From+3)
 	kinds, faults = c.faults()
-	require.Equal(t, []eventstore.FaultKind{eventstore.FaultAdded}, kinds)
+	require.Equal(t, []domain.FaultKind{domain.FaultAdded}, kinds)
 	require.Equal(t, fourth.From, faults[0].From)
 	undo(`delete from leat.events where position = $1`, fourth.From+3)
 
 	// Verification must detect a deleted, a changed and a forged log.sealed event.
 	c.tamper(`update leat.events set kind = 'link.deleted' where position = $1`, second.Position)
 	kinds, faults = c.faults()
-	require.Equal(t, []eventstore.FaultKind{eventstore.FaultLink, eventstore.FaultChanged}, kinds)
+	require.Equal(t, []domain.FaultKind{domain.FaultLink, domain.FaultChanged}, kinds)
 	require.Equal(t, second.From, faults[0].From)
 	require.Equal(t, second.To, faults[0].To)
 	undo(`update leat.events set kind = 'log.sealed' where position = $1`, second.Position)
 	c.tamper(`update leat.events set data = jsonb_set(data, '{blocks,0,events}', '1') where position = $1`, first.Position)
 	kinds, _ = c.faults()
-	require.Contains(t, kinds, eventstore.FaultSeal)
+	require.Contains(t, kinds, domain.FaultSeal)
 	c.tamper(`update leat.events set data = jsonb_set(data, '{blocks,0,events}', '1024') where position = $1`, first.Position)
 	c.exec(`select leat_core.append('log.sealed', null, 'nobody', '{}', data - 'position') from leat.events where position = $1`, third.Position)
 	kinds, _ = c.faults()
-	require.Equal(t, []eventstore.FaultKind{eventstore.FaultSeal}, kinds)
+	require.Equal(t, []domain.FaultKind{domain.FaultSeal}, kinds)
 }
 
 func TestSealingNowWaitsForAnotherSealer(t *testing.T) {
@@ -345,7 +346,7 @@ func BenchmarkChain(b *testing.B) {
 	}
 	sealing := time.Since(began)
 	for b.Loop() {
-		for at, more := (eventstore.ChainPoint{}), true; more; {
+		for at, more := (domain.ChainPoint{}), true; more; {
 			page, err := store.VerifyChain(b.Context(), at, nil)
 			require.NoError(b, err)
 			require.Empty(b, page.Faults)
@@ -383,7 +384,7 @@ func TestLargePayloadsEndSealsAndPages_Long(t *testing.T) {
 		select 'message.published', 1, convert_to(repeat('x', 1000000), 'UTF8') from generate_series(1, 140)`)
 	require.EqualValues(t, 67, c.seal().Events, "so many fit into 64 MiB")
 	require.NoError(t, c.store.SealAll(t.Context(), 0))
-	first, err := c.store.VerifyChain(t.Context(), eventstore.ChainPoint{}, nil)
+	first, err := c.store.VerifyChain(t.Context(), domain.ChainPoint{}, nil)
 	require.NoError(t, err)
 	require.EqualValues(t, 134, first.Events, "so many fit into 128 MiB")
 	all := c.verify(nil)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/wire"
 )
@@ -60,7 +61,7 @@ func queryStoredSegments(ctx context.Context, db querier, sql string, args ...an
 		}
 		copy(s.Root[:], root)
 		// Treat log.resealed data that cannot be parsed as missing, which verification then reports.
-		var events map[Position][]tree.Rewrite
+		var events map[domain.Position][]tree.Rewrite
 		_ = json.Unmarshal(channels, &s.Channels)
 		_ = json.Unmarshal(resealed, &events)
 		for event, rewrites := range events {
@@ -96,14 +97,14 @@ where (select count(*) from (select from leat.channels limit 1001) few) <= 1000
 
 // channelNames maps channel IDs to names for the events in (after, to], up to an optional limit of events. The result
 // may include other channels too.
-func channelNames(ctx context.Context, tx pgx.Tx, after, to Position, limit *int) (map[ChannelID]string, error) {
+func channelNames(ctx context.Context, tx pgx.Tx, after, to domain.Position, limit *int) (map[domain.ChannelID]string, error) {
 	rows, err := tx.Query(ctx, channelNamesSQL, pgx.QueryExecModeCacheDescribe, after, to, limit)
 	if err != nil {
 		return nil, err
 	}
 	var (
-		names = map[ChannelID]string{}
-		id    ChannelID
+		names = map[domain.ChannelID]string{}
+		id    domain.ChannelID
 		name  string
 	)
 	_, err = pgx.ForEachRow(rows, []any{&id, &name}, func() error { names[id] = name; return nil })
@@ -113,11 +114,11 @@ func channelNames(ctx context.Context, tx pgx.Tx, after, to Position, limit *int
 // treeAppender appends events to the Merkle tree. Its transaction must hold the advisory lock "seal".
 type treeAppender struct {
 	segment      *tree.Segment
-	channelNames map[ChannelID]string
+	channelNames map[domain.ChannelID]string
 	event        rowEvent
 }
 
-func (g *treeAppender) begin(ctx context.Context, tx pgx.Tx, from Position) error {
+func (g *treeAppender) begin(ctx context.Context, tx pgx.Tx, from domain.Position) error {
 	list, err := queryStoredSegments(ctx, tx, lastSegmentSQL)
 	var last *tree.Segment
 	if err == nil && len(list) > 0 {
@@ -144,7 +145,7 @@ func (g *treeAppender) decode(row [][]byte) *wire.Event {
 	return e
 }
 
-func (g *treeAppender) closeSegment(ctx context.Context, tx pgx.Tx, to Position) error {
+func (g *treeAppender) closeSegment(ctx context.Context, tx pgx.Tx, to domain.Position) error {
 	if err := g.segment.Close(to); err != nil {
 		return err
 	}
@@ -168,14 +169,14 @@ type blockDigester struct {
 	segments          tree.Segments
 	erased            erasedMessages
 	event             rowEvent
-	treeStart         Position // events before this position were sealed by earlier releases
-	uncoveredPosition Position // an event that should be in the Merkle tree, but that no segment covers
+	treeStart         domain.Position // events before this position were sealed by earlier releases
+	uncoveredPosition domain.Position // an event that should be in the Merkle tree, but that no segment covers
 }
 
 const treeStartSQL = `-- eventstore.treeStart
 select coalesce((select least(s.first_position, s.last_position) from leat.tree_segments s order by s.last_position limit 1), $1)`
 
-func loadBlockDigester(ctx context.Context, tx pgx.Tx, after, to Position) (d *blockDigester, err error) {
+func loadBlockDigester(ctx context.Context, tx pgx.Tx, after, to domain.Position) (d *blockDigester, err error) {
 	d = &blockDigester{}
 	if err = tx.QueryRow(ctx, treeStartSQL, endOfLog).Scan(&d.treeStart); err == nil && after+1 < d.treeStart {
 		d.erased, err = readErasures(ctx, tx, after, to)
@@ -187,7 +188,7 @@ func loadBlockDigester(ctx context.Context, tx pgx.Tx, after, to Position) (d *b
 }
 
 // add adds an event to a block. It returns a fault if an erased message has been given new content.
-func (d *blockDigester) add(b *blockHasher, position Position, row [][]byte) (fault string) {
+func (d *blockDigester) add(b *blockHasher, position domain.Position, row [][]byte) (fault string) {
 	if s := d.segments.At(position); s != nil {
 		hash, _ := s.Hash(d.event.decode(row, s.Channels)) // if the event is unknown, the segment records that for Verify
 		b.addLeaf(row, hash)
@@ -208,7 +209,7 @@ where e.position = any ($1) and e.position between $2 and $3
 order by e.position`
 
 // readEvents visits the events at some positions, in order and in binary form.
-func readEvents(ctx context.Context, tx pgx.Tx, positions []Position, visit func(position Position, row [][]byte) error) error {
+func readEvents(ctx context.Context, tx pgx.Tx, positions []domain.Position, visit func(position domain.Position, row [][]byte) error) error {
 	if len(positions) == 0 {
 		return nil
 	}
@@ -220,14 +221,14 @@ func readEvents(ctx context.Context, tx pgx.Tx, positions []Position, visit func
 	defer rows.Close()
 	for rows.Next() {
 		row := rows.RawValues()
-		if err := visit(Position(decodeInteger(row[positionColumn])), row); err != nil {
+		if err := visit(domain.Position(decodeInteger(row[positionColumn])), row); err != nil {
 			return err
 		}
 	}
 	return rows.Err()
 }
 
-func int64sOf(positions []Position) []int64 {
+func int64sOf(positions []domain.Position) []int64 {
 	numbers := make([]int64, len(positions))
 	for i, p := range positions {
 		numbers[i] = int64(p)
@@ -239,7 +240,7 @@ func int64sOf(positions []Position) []int64 {
 func hashLeafGroups(ctx context.Context, tx pgx.Tx, s *tree.Segment, leaves []int64) error {
 	var event rowEvent
 	s.Forget()
-	return readEvents(ctx, tx, leafGroupPositions(s, leaves), func(_ Position, row [][]byte) error {
+	return readEvents(ctx, tx, leafGroupPositions(s, leaves), func(_ domain.Position, row [][]byte) error {
 		s.Hash(event.decode(row, s.Channels))
 		return nil
 	})
@@ -247,7 +248,7 @@ func hashLeafGroups(ctx context.Context, tx pgx.Tx, s *tree.Segment, leaves []in
 
 // leafGroupPositions returns the positions of all events in the same 16-leaf groups as the given leaves. Merkle hashes within a
 // group are not stored, and must be recomputed from these events.
-func leafGroupPositions(s *tree.Segment, leaves []int64) (positions []Position) {
+func leafGroupPositions(s *tree.Segment, leaves []int64) (positions []domain.Position) {
 	for _, index := range leaves {
 		if n := len(positions); n > 0 {
 			if done, _ := s.Index(positions[n-1]); index <= done {
@@ -264,7 +265,7 @@ const segmentPageSize = 64
 
 // ExportSegments returns one page of the Merkle tree segments for the positions in (after, to], including their salts,
 // for an archive. An empty page means that there are no more.
-func (s *Store) ExportSegments(ctx context.Context, after, to Position) (page []json.RawMessage, err error) {
+func (s *Store) ExportSegments(ctx context.Context, after, to domain.Position) (page []json.RawMessage, err error) {
 	if err := s.signCheckpoint(ctx); err != nil {
 		return nil, err
 	}

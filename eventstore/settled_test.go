@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/projections"
 )
@@ -26,7 +27,7 @@ func TestMain(m *testing.M) {
 // follower reads the log repeatedly, up to the settled position (up to which no append is still open).
 type follower struct {
 	pool *pgxpool.Pool
-	from eventstore.Position
+	from domain.Position
 	seen map[int64]int
 }
 

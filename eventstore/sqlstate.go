@@ -31,47 +31,47 @@ const (
 )
 
 // codeBySQLState has the SQLSTATEs that Leat's own functions raise.
-var codeBySQLState = map[string]Code{
-	"LE001": ViewsRebuilding,
-	"LE002": ChannelNotFound,
-	"LE003": InvalidField,
-	"LE004": ChannelConflict,
-	"LE005": ChannelNotEmpty,
-	"LE006": DedupConflict,
-	"LE007": ReceiptMalformed,
-	"LE008": MessageNotFound,
-	"LE020": LinkNotFound,
-	"LE021": LinkConflict,
-	"LE022": LinkCycle,
-	"LE023": OrderLost,
-	"LE024": ChannelInUse,
-	"LE030": EpochChanged,
-	"LE031": OffsetGone,
-	"LE032": OffsetAhead,
-	"LE033": PointNotFound,
-	"LE034": PointConflict,
-	"LE035": PointTaken,
-	"LE036": CommitBehind,
-	"LE037": PointMoved,
-	"LE038": StreamIsClosed,
-	"LE039": VersionConflict,
-	"LE040": ProjectionNotFound,
-	"LE060": RelayNotFound,
-	"LE061": RelayConflict,
-	"LE050": RepublishNotFound,
-	"LE051": RepublishTaken,
-	"LE052": PositionAhead,
-	"LE053": EventsGone,
-	"LE080": DiskLow,
-	"LE090": ProducerRefused,
-	"LE091": BatchTooLarge,
-	"LE092": QueueFull,
-	"LE100": UserNotFound,
-	"LE101": UserConflict,
-	"LE102": TokenNotFound,
-	"LE103": NoAdmin,
-	"LE104": ScheduleNotFound,
-	"LE105": MirrorNotFound,
+var codeBySQLState = map[string]domain.Code{
+	"LE001": domain.ViewsRebuilding,
+	"LE002": domain.ChannelNotFound,
+	"LE003": domain.InvalidField,
+	"LE004": domain.ChannelConflict,
+	"LE005": domain.ChannelNotEmpty,
+	"LE006": domain.DedupConflict,
+	"LE007": domain.ReceiptMalformed,
+	"LE008": domain.MessageNotFound,
+	"LE020": domain.LinkNotFound,
+	"LE021": domain.LinkConflict,
+	"LE022": domain.LinkCycle,
+	"LE023": domain.OrderLost,
+	"LE024": domain.ChannelInUse,
+	"LE030": domain.EpochChanged,
+	"LE031": domain.OffsetGone,
+	"LE032": domain.OffsetAhead,
+	"LE033": domain.PointNotFound,
+	"LE034": domain.PointConflict,
+	"LE035": domain.PointTaken,
+	"LE036": domain.CommitBehind,
+	"LE037": domain.PointMoved,
+	"LE038": domain.StreamIsClosed,
+	"LE039": domain.VersionConflict,
+	"LE040": domain.ProjectionNotFound,
+	"LE060": domain.RelayNotFound,
+	"LE061": domain.RelayConflict,
+	"LE050": domain.RepublishNotFound,
+	"LE051": domain.RepublishTaken,
+	"LE052": domain.PositionAhead,
+	"LE053": domain.EventsGone,
+	"LE080": domain.DiskLow,
+	"LE090": domain.ProducerRefused,
+	"LE091": domain.BatchTooLarge,
+	"LE092": domain.QueueFull,
+	"LE100": domain.UserNotFound,
+	"LE101": domain.UserConflict,
+	"LE102": domain.TokenNotFound,
+	"LE103": domain.NoAdmin,
+	"LE104": domain.ScheduleNotFound,
+	"LE105": domain.MirrorNotFound,
 }
 
 // FromPg converts an error of the database, or of the connection to it, to an *Error. It
@@ -80,7 +80,7 @@ func FromPg(err error) error {
 	if err == nil {
 		return nil
 	}
-	if _, ok := errors.AsType[*Error](err); ok {
+	if _, ok := errors.AsType[*domain.Error](err); ok {
 		return err
 	}
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
@@ -94,7 +94,7 @@ func FromPg(err error) error {
 
 func errorFromSQLState(pg *pgconn.PgError, err error) error {
 	if code, ok := codeBySQLState[pg.Code]; ok {
-		e := &Error{Code: code, Message: pg.Message, Field: pg.ColumnName, Index: -1, Cause: err}
+		e := &domain.Error{Code: code, Message: pg.Message, Field: pg.ColumnName, Index: -1, Cause: err}
 		e.Subcode = pg.DataTypeName // raised as datatype, because RAISE has no custom fields
 		if i, bad := strconv.Atoi(pg.ConstraintName); bad == nil {
 			e.Index = i
@@ -104,24 +104,24 @@ func errorFromSQLState(pg *pgconn.PgError, err error) error {
 			e.Message = strings.TrimPrefix(e.Message, e.Field+" ")
 		}
 		e.Resume = parseResumePosition(pg.Detail)
-		if first, bad := ParsePosition(pg.Detail); bad == nil && code == EventsGone {
+		if first, bad := domain.ParsePosition(pg.Detail); bad == nil && code == domain.EventsGone {
 			e.First = first
 		}
 		switch code {
-		case ViewsRebuilding:
+		case domain.ViewsRebuilding:
 			e.Message = "The queue views are being rebuilt from the log; try again soon."
 			e.RetryAfter = retryAfterRebuilding
-		case DiskLow:
+		case domain.DiskLow:
 			e.RetryAfter = retryAfterDiskFull
-		case QueueFull:
-			e.RetryAfter = RetryFull
+		case domain.QueueFull:
+			e.RetryAfter = domain.RetryFull
 		}
 		return e
 	}
 	switch {
 	case pg.Code == "53100":
-		return &Error{
-			Code:       DiskFull,
+		return &domain.Error{
+			Code:       domain.DiskFull,
 			Message:    "The disk of the database is full. Purging messages does not help, since the log keeps them: give the database more space.",
 			Index:      -1,
 			RetryAfter: retryAfterDiskFull,
@@ -131,24 +131,24 @@ func errorFromSQLState(pg *pgconn.PgError, err error) error {
 	case Unreachable(err):
 		return unavailableError(err)
 	case pg.Code == "23514" && pg.SchemaName == "leat" && pg.TableName == "events": // the error says: no partition found for row
-		return &Error{
-			Code:       Busy,
+		return &domain.Error{
+			Code:       domain.Busy,
 			Message:    "The log has no partition for new events. A broker makes one within seconds; select leat.make_partitions() does it now.",
 			Index:      -1,
 			RetryAfter: retryAfterNoPartition,
 			Cause:      err,
 		}
 	case pg.Code == "XX000" && strings.HasPrefix(pg.Message, "cache lookup failed for function"): // the function was replaced after the call was planned
-		return &Error{
-			Code:       Busy,
+		return &domain.Error{
+			Code:       domain.Busy,
 			Message:    "A newer broker has just replaced the SQL functions; try again.",
 			Index:      -1,
 			RetryAfter: retryAfterBusy,
 			Cause:      err,
 		}
 	case pg.Code == "55P03", pg.Code == "40P01", pg.Code == "40001": // lock not available, deadlock, serialization
-		return &Error{
-			Code:       Busy,
+		return &domain.Error{
+			Code:       domain.Busy,
 			Message:    "Another transaction holds what this call needs; try again.",
 			Index:      -1,
 			RetryAfter: retryAfterBusy,
@@ -161,17 +161,17 @@ func errorFromSQLState(pg *pgconn.PgError, err error) error {
 
 // parseResumePosition parses the detail of an error about a position in a stream: the position where
 // the caller can continue.
-func parseResumePosition(detail string) *StreamPosition {
-	p, err := ParseStreamPosition(detail)
+func parseResumePosition(detail string) *domain.StreamPosition {
+	p, err := domain.ParseStreamPosition(detail)
 	if err != nil {
 		return nil
 	}
 	return &p
 }
 
-func unavailableError(err error) *Error {
-	return &Error{
-		Code:       DatabaseUnavailable,
+func unavailableError(err error) *domain.Error {
+	return &domain.Error{
+		Code:       domain.DatabaseUnavailable,
 		Message:    cmp.Or(exhaustedResource(err), readOnlyCause(err), "The database cannot be reached or cannot serve now; try again."),
 		Index:      -1,
 		RetryAfter: retryAfterUnavailable,
@@ -255,8 +255,8 @@ func Unreachable(err error) bool {
 }
 
 // NoQueue is the error for a channel that is not a queue. It says what to use instead.
-func NoQueue(name, kind string) *Error {
-	e := NewError(ChannelNotFound, "There is no queue %q: it is ", name)
+func NoQueue(name, kind string) *domain.Error {
+	e := domain.NewError(domain.ChannelNotFound, "There is no queue %q: it is ", name)
 	e.Subcode = domain.SubcodeWrongKind
 	switch kind {
 	case spec.Stream:
@@ -268,3 +268,5 @@ func NoQueue(name, kind string) *Error {
 	}
 	return e
 }
+
+func init() { domain.FromDriver = FromPg }

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -15,28 +16,28 @@ import (
 func TestFunctionsReplacedMeanwhile(t *testing.T) {
 	t.Parallel()
 	replaced := &pgconn.PgError{Code: "XX000", Message: "cache lookup failed for function 17120"}
-	require.ErrorIs(t, eventstore.FromPg(replaced), &eventstore.Error{Code: eventstore.Busy})
+	require.ErrorIs(t, eventstore.FromPg(replaced), &domain.Error{Code: domain.Busy})
 	other := &pgconn.PgError{Code: "XX000", Message: "cache lookup failed for relation 17120"}
 	require.Equal(t, error(other), eventstore.FromPg(other))
 }
 
 func TestFromPgTemporary(t *testing.T) {
 	t.Parallel()
-	for state, code := range map[string]eventstore.Code{
-		"53100": eventstore.DiskFull,
-		"53200": eventstore.DatabaseUnavailable, // out of memory
-		"57P03": eventstore.DatabaseUnavailable,
-		"40P01": eventstore.Busy,
-		"LE001": eventstore.ViewsRebuilding,
-		"LE080": eventstore.DiskLow,
+	for state, code := range map[string]domain.Code{
+		"53100": domain.DiskFull,
+		"53200": domain.DatabaseUnavailable, // out of memory
+		"57P03": domain.DatabaseUnavailable,
+		"40P01": domain.Busy,
+		"LE001": domain.ViewsRebuilding,
+		"LE080": domain.DiskLow,
 	} {
-		var e *eventstore.Error
+		var e *domain.Error
 		require.ErrorAs(t, eventstore.FromPg(&pgconn.PgError{Code: state}), &e, state)
 		require.Equal(t, code, e.Code)
 		require.True(t, code.Temporary())
 		require.Positive(t, e.RetryAfter)
 	}
-	require.False(t, eventstore.InvalidField.Temporary())
+	require.False(t, domain.InvalidField.Temporary())
 }
 
 func TestFromPgNamesTheExhaustedResource(t *testing.T) {
@@ -56,9 +57,9 @@ func TestFromPgNamesAReadOnlyDatabase(t *testing.T) {
 	_, url := dbtest.BorrowURL(t)
 	_, noWritableHost := pgconn.Connect(t.Context(), url+"&default_transaction_read_only=on&target_session_attrs=read-write")
 	for _, err := range []error{&pgconn.PgError{Code: "25006"}, &pgconn.PgError{Code: "0A000", Routine: "get_relation_info"}, noWritableHost} {
-		var e *eventstore.Error
+		var e *domain.Error
 		require.ErrorAs(t, eventstore.FromPg(err), &e)
-		require.Equal(t, eventstore.DatabaseUnavailable, e.Code)
+		require.Equal(t, domain.DatabaseUnavailable, e.Code)
 		require.Contains(t, e.Message, "is read-only")
 		require.False(t, e.Uncertain)
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 	"leat/eventstore/supervise"
 )
@@ -77,16 +78,16 @@ select leat_core.settled_position()`
 
 // SettledPosition returns the highest position up to which all events are committed or
 // rolled back for good. Only an open transaction that has appended events holds it back.
-func (s *Store) SettledPosition(ctx context.Context) (Position, error) {
+func (s *Store) SettledPosition(ctx context.Context) (domain.Position, error) {
 	return settledPosition(ctx, s.pool)
 }
 
-func settledPosition(ctx context.Context, db querier) (Position, error) {
+func settledPosition(ctx context.Context, db querier) (domain.Position, error) {
 	rows, err := db.Query(ctx, settledPositionSQL)
 	if err != nil {
 		return 0, FromPg(err)
 	}
-	position, err := pgx.CollectExactlyOneRow(rows, pgx.RowTo[Position])
+	position, err := pgx.CollectExactlyOneRow(rows, pgx.RowTo[domain.Position])
 	return position, FromPg(err)
 }
 
@@ -110,7 +111,7 @@ where e.position <= $2`
 // Settle waits until all committed events up to a position are settled, which means that no earlier append is still
 // open, and returns the settled position. If older is not zero, it waits only for events older than that time. On
 // timeout the error is Busy, and names the session that holds the log back.
-func (s *Store) Settle(ctx context.Context, to Position, older time.Time, timeout time.Duration) (Position, error) {
+func (s *Store) Settle(ctx context.Context, to domain.Position, older time.Time, timeout time.Duration) (domain.Position, error) {
 	for began, pause := time.Now(), settledBackoff.Min; ; pause = settledBackoff.Next(pause) {
 		settled, err := s.SettledPosition(ctx)
 		if err != nil || settled >= to {
@@ -135,7 +136,7 @@ func (s *Store) Settle(ctx context.Context, to Position, older time.Time, timeou
 	}
 }
 
-func (s *Store) openAppendError(ctx context.Context, settled, to Position) error {
+func (s *Store) openAppendError(ctx context.Context, settled, to domain.Position) error {
 	holder, err := s.OpenAppend(ctx, to)
 	if err != nil {
 		return err
@@ -144,7 +145,7 @@ func (s *Store) openAppendError(ctx context.Context, settled, to Position) error
 	if holder != nil {
 		name = holder.String()
 	}
-	e := NewError(Busy, "An open transaction has published and holds the log back at position %d: %s. "+
+	e := domain.NewError(domain.Busy, "An open transaction has published and holds the log back at position %d: %s. "+
 		"Wait until it ends, or ask for no more than that position.", settled, name)
 	e.RetryAfter = time.Second
 	return e

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -85,7 +86,7 @@ func (t *Tasks) recordResult(task *Task, began time.Time, err error) error {
 	case err == nil:
 		task.SucceededAt = now
 		task.Failed = 0
-	case !errors.Is(err, &Error{Code: ViewsRebuilding}):
+	case !errors.Is(err, &domain.Error{Code: domain.ViewsRebuilding}):
 		task.Failed++
 	}
 	if task.Failed == 0 {

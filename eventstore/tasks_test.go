@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // lines is an io.Writer that captures a logger's output line by line.
@@ -30,7 +31,7 @@ func TestTasks(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		began := time.Now()
 		results := []error{
-			eventstore.NewError(eventstore.ViewsRebuilding, "wait"), errors.New("no table"), errors.New("no table"), nil,
+			domain.NewError(domain.ViewsRebuilding, "wait"), errors.New("no table"), errors.New("no table"), nil,
 		}
 		ended := make(chan error, 1)
 		go func() {
@@ -49,7 +50,7 @@ func TestTasks(t *testing.T) {
 		<-time.After(time.Millisecond)
 		require.Equal(t, eventstore.Task{Name: "sweep", SucceededAt: began}, tasks.List()[0])
 		require.Zero(t, at(1).Failed)
-		require.ErrorIs(t, at(1).Err, &eventstore.Error{Code: eventstore.ViewsRebuilding})
+		require.ErrorIs(t, at(1).Err, &domain.Error{Code: domain.ViewsRebuilding})
 		require.Empty(t, log)
 
 		failed := at(3)

@@ -5,6 +5,8 @@ import (
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/domain"
 )
 
 // transactionsSQL groups events into transactions by their rows' xmin, since events store no transaction ID. Rows
@@ -52,13 +54,13 @@ order by s.tile`
 // Transactions returns the first and last positions of the transactions that begin in a range of
 // the log. It leaves out those whose events all have the same time, which identifies them.
 // Neighbouring spans are merged so that there are at most 1,000.
-func (s *Store) Transactions(ctx context.Context, from, to Position) (spans [][2]Position, err error) {
+func (s *Store) Transactions(ctx context.Context, from, to domain.Position) (spans [][2]domain.Position, err error) {
 	err = s.withScanLock(ctx, func(tx pgx.Tx) error {
 		rows, err := tx.Query(ctx, transactionsSQL, from, to)
 		if err != nil {
 			return err
 		}
-		spans, err = pgx.CollectRows(rows, func(row pgx.CollectableRow) (span [2]Position, err error) {
+		spans, err = pgx.CollectRows(rows, func(row pgx.CollectableRow) (span [2]domain.Position, err error) {
 			err = row.Scan(&span[0], &span[1])
 			return span, err
 		})

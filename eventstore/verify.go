@@ -8,11 +8,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
 // chainCheck is a ChainPage while it is being verified.
-type chainCheck ChainPage
+type chainCheck domain.ChainPage
 
 // Limits on how much of the hash chain one call verifies (a page), which takes a few tenths of a second.
 const (
@@ -64,7 +65,7 @@ func (s *Store) withScanLock(ctx context.Context, do func(tx pgx.Tx) error) erro
 }
 
 // ChainStart returns where the chain begins: before the first event that is still in the log.
-func (s *Store) ChainStart(ctx context.Context) (start ChainPoint, err error) {
+func (s *Store) ChainStart(ctx context.Context) (start domain.ChainPoint, err error) {
 	dropped, err := readLogDroppedEvent(ctx, s.pool, nil)
 	if err != nil {
 		return start, fmt.Errorf("find the beginning of the chain: %w", FromPg(err))
@@ -82,7 +83,7 @@ func (s *Store) ChainStart(ctx context.Context) (start ChainPoint, err error) {
 // trusts: ChainStart, the End of the last page, or a place that was noted earlier. expect
 // is a digest that the chain must have. nil means none. If retention has dropped events after
 // that place, the error is EventsGone, and its field First says where the log now begins.
-func (s *Store) VerifyChain(ctx context.Context, after ChainPoint, expect *Digest) (ChainPage, error) {
+func (s *Store) VerifyChain(ctx context.Context, after domain.ChainPoint, expect *domain.Digest) (domain.ChainPage, error) {
 	return s.checkPage(ctx, after, func(tx pgx.Tx, p *chainCheck) error {
 		p.Met = expect != nil && after.Digest == *expect
 		return p.verifyPage(ctx, tx, expect)
@@ -90,8 +91,8 @@ func (s *Store) VerifyChain(ctx context.Context, after ChainPoint, expect *Diges
 }
 
 // checkPage lets check fill in a page, and adds the log's settled position and gaps.
-func (s *Store) checkPage(ctx context.Context, after ChainPoint, check func(pgx.Tx, *chainCheck) error) (ChainPage, error) {
-	page := ChainPage{Begin: after, End: after}
+func (s *Store) checkPage(ctx context.Context, after domain.ChainPoint, check func(pgx.Tx, *chainCheck) error) (domain.ChainPage, error) {
+	page := domain.ChainPage{Begin: after, End: after}
 	err := s.withScanLock(ctx, func(tx pgx.Tx) (err error) {
 		if page.Settled, err = settledPosition(ctx, tx); err != nil {
 			return err
@@ -128,20 +129,20 @@ func (p *chainCheck) checkStartingSeal(ctx context.Context, tx pgx.Tx) error {
 	}
 	same, err := pgx.CollectRows(rows, pgx.RowTo[bool])
 	if err == nil && !slices.Contains(same, true) {
-		p.addFault(ChainFault{
-			Kind: FaultLink, From: p.Begin.To, To: p.Begin.To, Seal: p.Begin.Seal,
+		p.addFault(domain.ChainFault{
+			Kind: domain.FaultLink, From: p.Begin.To, To: p.Begin.To, Seal: p.Begin.Seal,
 			Detail: "there is no such seal: the log has changed, or this is another log",
 		})
 	}
 	return err
 }
 
-func (p *chainCheck) verify(ctx context.Context, tx pgx.Tx, expect *Digest) error {
+func (p *chainCheck) verify(ctx context.Context, tx pgx.Tx, expect *domain.Digest) error {
 	return p.verifyUpTo(ctx, tx, expect, math.MaxInt64)
 }
 
 // verifyUpTo verifies one page of the hash chain, ignoring seals that begin after the given position.
-func (p *chainCheck) verifyUpTo(ctx context.Context, tx pgx.Tx, expect *Digest, last Position) error {
+func (p *chainCheck) verifyUpTo(ctx context.Context, tx pgx.Tx, expect *domain.Digest, last domain.Position) error {
 	groups, err := p.planSeals(ctx, tx, last)
 	if err != nil {
 		return err
@@ -161,12 +162,12 @@ func (p *chainCheck) verifyUpTo(ctx context.Context, tx pgx.Tx, expect *Digest, 
 }
 
 // planSeals chooses the seals of the page, and sets its end. It returns them in groups whose events one statement reads.
-func (p *chainCheck) planSeals(ctx context.Context, tx pgx.Tx, last Position) (groups [][]Seal, err error) {
+func (p *chainCheck) planSeals(ctx context.Context, tx pgx.Tx, last domain.Position) (groups [][]domain.Seal, err error) {
 	seals, err := p.readNextSeals(ctx, tx)
 	if err != nil {
 		return nil, err
 	}
-	seals = slices.DeleteFunc(seals, func(s Seal) bool { return s.From > last })
+	seals = slices.DeleteFunc(seals, func(s domain.Seal) bool { return s.From > last })
 	spans, err := readPartitionSpans(ctx, tx, p.Begin.To)
 	if err != nil {
 		return nil, err
@@ -189,7 +190,7 @@ func (p *chainCheck) planSeals(ctx context.Context, tx pgx.Tx, last Position) (g
 
 // countFitting returns how many of the first seals stay within both limits together. A seal cannot be divided, so the first
 // one always counts.
-func countFitting(seals []Seal, events, bytes int64) int {
+func countFitting(seals []domain.Seal, events, bytes int64) int {
 	for i := range seals {
 		events -= seals[i].Events
 		bytes -= seals[i].Bytes
@@ -202,13 +203,13 @@ func countFitting(seals []Seal, events, bytes int64) int {
 
 // readNextSeals reads the next batch of hash chain seals, and checks that each continues the previous one. An unreadable or
 // inconsistent seal is recorded as a fault and omitted from the result.
-func (p *chainCheck) readNextSeals(ctx context.Context, tx pgx.Tx) (seals []Seal, err error) {
+func (p *chainCheck) readNextSeals(ctx context.Context, tx pgx.Tx) (seals []domain.Seal, err error) {
 	rows, err := tx.Query(ctx, sealsSQL, p.Begin.Seal, maxSealsPerPage)
 	if err != nil {
 		return nil, err
 	}
 	var (
-		event Position
+		event domain.Position
 		data  []byte
 		last  = p.End
 		read  int
@@ -218,7 +219,7 @@ func (p *chainCheck) readNextSeals(ctx context.Context, tx pgx.Tx) (seals []Seal
 		seal, bad := parseSeal(data)
 		seal.Position = event
 		if bad != nil {
-			p.addFault(ChainFault{Kind: FaultSeal, From: event, To: event, Seal: event, Detail: "the seal cannot be read: " + bad.Error()})
+			p.addFault(domain.ChainFault{Kind: domain.FaultSeal, From: event, To: event, Seal: event, Detail: "the seal cannot be read: " + bad.Error()})
 		} else if p.checkContinues(&seal, last) {
 			last = chainPointOf(seal)
 			seals = append(seals, seal)
@@ -231,8 +232,8 @@ func (p *chainCheck) readNextSeals(ctx context.Context, tx pgx.Tx) (seals []Seal
 
 // checkContinues checks that a seal continues the hash chain from the previous one, and reports whether it can be used to verify
 // its events. It still can after a gap in the chain.
-func (p *chainCheck) checkContinues(s *Seal, last ChainPoint) bool {
-	fault := ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Seal: s.Position}
+func (p *chainCheck) checkContinues(s *domain.Seal, last domain.ChainPoint) bool {
+	fault := domain.ChainFault{Kind: domain.FaultSeal, From: s.From, To: s.To, Seal: s.Position}
 	switch {
 	case s.To <= p.Begin.To && p.Begin.Seal == 0:
 		return false // the seal covers events that have left the log
@@ -245,14 +246,14 @@ func (p *chainCheck) checkContinues(s *Seal, last ChainPoint) bool {
 	case sealDigest(s) != s.Digest:
 		fault.Detail = "the seal's digest does not match its content"
 	case s.From > last.To+1:
-		p.addFault(ChainFault{
-			Kind: FaultLink, From: last.To + 1, To: s.From - 1, Seal: s.Position,
+		p.addFault(domain.ChainFault{
+			Kind: domain.FaultLink, From: last.To + 1, To: s.From - 1, Seal: s.Position,
 			Detail: "the seal of these positions is missing",
 		})
 		return true
 	case s.Previous != last.Digest:
-		p.addFault(ChainFault{
-			Kind: FaultLink, From: last.To, To: s.From, Seal: s.Position,
+		p.addFault(domain.ChainFault{
+			Kind: domain.FaultLink, From: last.To, To: s.From, Seal: s.Position,
 			Detail: fmt.Sprintf("the seal follows on %s, and not on %s", s.Previous, last.Digest),
 		})
 		return true
@@ -263,10 +264,12 @@ func (p *chainCheck) checkContinues(s *Seal, last ChainPoint) bool {
 	return false
 }
 
-func chainPointOf(s Seal) ChainPoint { return ChainPoint{To: s.To, Digest: s.Digest, Seal: s.Position} }
+func chainPointOf(s domain.Seal) domain.ChainPoint {
+	return domain.ChainPoint{To: s.To, Digest: s.Digest, Seal: s.Position}
+}
 
 // isConsistentSeal reports whether a seal's blocks are in order, and together match its position range and event count.
-func isConsistentSeal(s *Seal) bool {
+func isConsistentSeal(s *domain.Seal) bool {
 	events := int64(0)
 	to := s.From - 1
 	for _, b := range s.Blocks {
@@ -279,16 +282,16 @@ func isConsistentSeal(s *Seal) bool {
 	return to == s.To && events == s.Events && s.To >= s.From
 }
 
-func (p *chainCheck) addFault(f ChainFault) { p.Faults = append(p.Faults, f) }
+func (p *chainCheck) addFault(f domain.ChainFault) { p.Faults = append(p.Faults, f) }
 
 // verifyBlocks rehashes the events of consecutive hash chain blocks, and compares the results with the sealed digests.
 // It returns the recomputed blocks.
-func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []sealedBlock) ([]Block, error) {
+func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []sealedBlock) ([]domain.Block, error) {
 	return p.verifyAndVisit(ctx, tx, pending, func([][]byte) error { return nil })
 }
 
 // verifyAndVisit is verifyBlocks, and also passes each row to use, before it is known to be intact.
-func (p *chainCheck) verifyAndVisit(ctx context.Context, tx pgx.Tx, pending []sealedBlock, use func(row [][]byte) error) (found []Block, err error) {
+func (p *chainCheck) verifyAndVisit(ctx context.Context, tx pgx.Tx, pending []sealedBlock, use func(row [][]byte) error) (found []domain.Block, err error) {
 	var b blockHasher
 	next := func() {
 		found = append(found, b.finishBlock(pending[0].To))
@@ -315,10 +318,10 @@ func (p *chainCheck) verifyAndVisit(ctx context.Context, tx pgx.Tx, pending []se
 		if pending[0].format1 {
 			b.addFormat1(row)
 		} else if fault := d.add(&b, position, row); fault != "" {
-			p.addFault(ChainFault{Kind: FaultChanged, From: position, To: position, Seal: pending[0].sealPosition, Sealed: 1, Found: 1, Detail: fault})
+			p.addFault(domain.ChainFault{Kind: domain.FaultChanged, From: position, To: position, Seal: pending[0].sealPosition, Sealed: 1, Found: 1, Detail: fault})
 		}
 		p.Events++
-		if Kind(row[kindColumn]) == MessageErased {
+		if domain.Kind(row[kindColumn]) == MessageErased {
 			p.noteErasure(position)
 		}
 		return use(row)
@@ -342,13 +345,13 @@ func (p *chainCheck) verifyAndVisit(ctx context.Context, tx pgx.Tx, pending []se
 
 // sealedBlock is a block of events as recorded in the hash chain, with its start position and the position of its seal.
 type sealedBlock struct {
-	Block
-	from         Position
-	sealPosition Position
+	domain.Block
+	from         domain.Position
+	sealPosition domain.Position
 	format1      bool // the digest was computed with the legacy hashing of format 1
 }
 
-func blocksOf(seals []Seal) (blocks []sealedBlock) {
+func blocksOf(seals []domain.Seal) (blocks []sealedBlock) {
 	for _, seal := range seals {
 		from := seal.From
 		for _, block := range seal.Blocks {
@@ -360,20 +363,20 @@ func blocksOf(seals []Seal) (blocks []sealedBlock) {
 }
 
 // compareBlock compares a sealed block with a block of the events in the log.
-func (p *chainCheck) compareBlock(sealed sealedBlock, found Block) {
+func (p *chainCheck) compareBlock(sealed sealedBlock, found domain.Block) {
 	if sealed.Block == found {
 		return
 	}
-	f := ChainFault{From: sealed.from, To: sealed.To, Seal: sealed.sealPosition, Sealed: sealed.Events, Found: found.Events}
+	f := domain.ChainFault{From: sealed.from, To: sealed.To, Seal: sealed.sealPosition, Sealed: sealed.Events, Found: found.Events}
 	switch {
 	case found.Events < sealed.Events:
-		f.Kind = FaultRemoved
+		f.Kind = domain.FaultRemoved
 		f.Detail = fmt.Sprintf("%d of %d events are gone", sealed.Events-found.Events, sealed.Events)
 	case found.Events > sealed.Events:
-		f.Kind = FaultAdded
+		f.Kind = domain.FaultAdded
 		f.Detail = fmt.Sprintf("there are %d events more than the %d that were sealed", found.Events-sealed.Events, sealed.Events)
 	default:
-		f.Kind = FaultChanged
+		f.Kind = domain.FaultChanged
 		f.Detail = "at least one event has changed"
 	}
 	p.addFault(f)
@@ -383,21 +386,21 @@ func (p *chainCheck) compareBlock(sealed sealedBlock, found Block) {
 // time, and releases each span's locks before the next. walk.sql does the same for results that are small enough to
 // materialize.
 
-const endOfLog = Position(math.MaxInt64)
+const endOfLog = domain.Position(math.MaxInt64)
 
 // partitionSpans divides the log into ranges of a few partitions each, given by their last positions.
-type partitionSpans []Position
+type partitionSpans []domain.Position
 
 const partitionSpansSQL = `-- eventstore.partitionSpans
 select upper(p.range) - 1 from unnest(leat_core.parts($1)) with ordinality p (range, n) where p.n % 8 = 0 order by 1`
 
-func readPartitionSpans(ctx context.Context, tx pgx.Tx, after Position) (partitionSpans, error) {
+func readPartitionSpans(ctx context.Context, tx pgx.Tx, after domain.Position) (partitionSpans, error) {
 	rows, _ := tx.Query(ctx, partitionSpansSQL, after)
-	return pgx.CollectRows(rows, pgx.RowTo[Position])
+	return pgx.CollectRows(rows, pgx.RowTo[domain.Position])
 }
 
 // indexOf returns the index of the span that contains a position.
-func (s partitionSpans) indexOf(p Position) int {
+func (s partitionSpans) indexOf(p domain.Position) int {
 	i, _ := slices.BinarySearch(s, p)
 	return i
 }

@@ -7,18 +7,20 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/domain"
 )
 
 // logDroppedData is the part of a log.dropped event's data that leat_core.log_base does not give.
 type logDroppedData struct {
-	From   Position `json:"from"`
-	To     Position `json:"to"`
-	Bytes  int64    `json:"bytes"`            // disk size of the replaced partitions
-	Digest *Digest  `json:"digest,omitempty"` // digest of the hash chain at To; earlier releases omit it in a log without seals
+	From   domain.Position `json:"from"`
+	To     domain.Position `json:"to"`
+	Bytes  int64           `json:"bytes"`            // disk size of the replaced partitions
+	Digest *domain.Digest  `json:"digest,omitempty"` // digest of the hash chain at To; earlier releases omit it in a log without seals
 	// Kept has the digests of the events up to To that retention has kept, in blocks that each lie within one
 	// partition.
-	Kept      []Block `json:"kept,omitempty"`
-	Forgotten *string `json:"forgotten,omitempty"` // IDs of finished messages whose history was dropped; see leat_core.forgotten
+	Kept      []domain.Block `json:"kept,omitempty"`
+	Forgotten *string        `json:"forgotten,omitempty"` // IDs of finished messages whose history was dropped; see leat_core.forgotten
 
 	// The times of the first and the last event that this drop has taken from the log. They are absent if it only removes
 	// events that an earlier one had kept.
@@ -28,7 +30,7 @@ type logDroppedData struct {
 	Retention string `json:"retention,omitempty"`
 	Archived  bool   `json:"archived"`
 
-	eventPosition Position // position of the log.dropped event; 0 if there is none
+	eventPosition domain.Position // position of the log.dropped event; 0 if there is none
 	isLatest      bool
 }
 
@@ -41,7 +43,7 @@ cross join lateral leat_core.event(p.place) e
 where e.kind = 'log.dropped'`
 
 // readLogDroppedEvent reads the log.dropped event at a position. nil stands for the latest one.
-func readLogDroppedEvent(ctx context.Context, db poolOrTx, event *Position) (logDroppedData, error) {
+func readLogDroppedEvent(ctx context.Context, db poolOrTx, event *domain.Position) (logDroppedData, error) {
 	var (
 		d    logDroppedData
 		data []byte
@@ -57,16 +59,16 @@ func readLogDroppedEvent(ctx context.Context, db poolOrTx, event *Position) (log
 }
 
 // chainStart returns the hash chain state from which the first seal still in the log continues.
-func (d *logDroppedData) chainStart() ChainPoint {
+func (d *logDroppedData) chainStart() domain.ChainPoint {
 	if d.Digest == nil {
-		return ChainPoint{}
+		return domain.ChainPoint{}
 	}
-	return ChainPoint{To: d.To, Digest: *d.Digest}
+	return domain.ChainPoint{To: d.To, Digest: *d.Digest}
 }
 
 // keptBlocks returns the hash chain blocks of the events that retention kept. Their ranges cover all positions up to d.To.
 func (d *logDroppedData) keptBlocks() []sealedBlock {
-	blocks := blocksOf([]Seal{{From: 1, Blocks: d.Kept, Position: d.eventPosition}})
+	blocks := blocksOf([]domain.Seal{{From: 1, Blocks: d.Kept, Position: d.eventPosition}})
 	if len(blocks) > 0 {
 		blocks[len(blocks)-1].To = d.To
 	}
@@ -76,7 +78,7 @@ func (d *logDroppedData) keptBlocks() []sealedBlock {
 // verifyPage verifies one page of the hash chain. If the page starts among the old events that retention has kept, it
 // checks them against their log.dropped event, and otherwise it checks seals. A ChainPoint among kept events has the
 // log.dropped event as its Seal, and the chain's digest at the end of the dropped range.
-func (p *chainCheck) verifyPage(ctx context.Context, tx pgx.Tx, expect *Digest) error {
+func (p *chainCheck) verifyPage(ctx context.Context, tx pgx.Tx, expect *domain.Digest) error {
 	kept, err := p.checkBegin(ctx, tx)
 	if err != nil {
 		return err
@@ -120,7 +122,7 @@ func (p *chainCheck) checkBegin(ctx context.Context, tx pgx.Tx) (kept *logDroppe
 // overtakenError is the error for a page whose events this drop has taken. The page cannot simply begin later, because an
 // archive would then get a gap.
 func (d *logDroppedData) overtakenError() error {
-	e := NewError(EventsGone, "Retention has compacted the log since the previous page, up to position %d. Verify it again, or start a new archive.", d.To)
+	e := domain.NewError(domain.EventsGone, "Retention has compacted the log since the previous page, up to position %d. Verify it again, or start a new archive.", d.To)
 	e.First = d.To + 1
 	return e
 }
@@ -133,10 +135,10 @@ func (p *chainCheck) checkDroppedRangeEmpty(ctx context.Context, tx pgx.Tx, late
 	if p.Begin.Seal > 0 || p.Begin.To == 0 || len(latest.Kept) > 0 {
 		return nil
 	}
-	var first Position
+	var first domain.Position
 	rows, _ := tx.Query(ctx, firstEventSQL, pgx.QueryExecModeCacheDescribe, p.Begin.To)
 	_, err := pgx.ForEachRow(rows, []any{&first}, func() error {
-		p.addFault(ChainFault{Kind: FaultAdded, From: first, To: p.Begin.To, Found: 1, Detail: "there are events, although retention has dropped these positions"})
+		p.addFault(domain.ChainFault{Kind: domain.FaultAdded, From: first, To: p.Begin.To, Found: 1, Detail: "there are events, although retention has dropped these positions"})
 		return nil
 	})
 	return err
@@ -165,7 +167,7 @@ update leat.events e set data = jsonb_set(e.data, '{kept}', $2::text::jsonb) whe
 // ImportKeptTx verifies imported events that had survived retention against the digests in their log.dropped event. On
 // a mismatch it overwrites those digests with the actual ones, and the caller must either roll back or drop all hash
 // chain seals.
-func ImportKeptTx(ctx context.Context, tx pgx.Tx, event Position) ([]ChainFault, error) {
+func ImportKeptTx(ctx context.Context, tx pgx.Tx, event domain.Position) ([]domain.ChainFault, error) {
 	dropped, err := readLogDroppedEvent(ctx, tx, &event)
 	if err != nil {
 		return nil, err

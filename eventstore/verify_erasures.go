@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 )
 
@@ -33,7 +34,7 @@ func (p *chainCheck) checkRewriteClaims(ctx context.Context, tx pgx.Tx, claims [
 			return err
 		}
 		if erasure == 0 { // stop at the first unexplained change: each search may read the rest of the log
-			p.addFault(ChainFault{Kind: FaultChanged, From: c.Position, To: c.Position, Sealed: 1, Found: 1, Detail: c.Unaccounted().Error()})
+			p.addFault(domain.ChainFault{Kind: domain.FaultChanged, From: c.Position, To: c.Position, Sealed: 1, Found: 1, Detail: c.Unaccounted().Error()})
 			return nil
 		}
 		p.noteErasure(erasure)
@@ -41,7 +42,7 @@ func (p *chainCheck) checkRewriteClaims(ctx context.Context, tx pgx.Tx, claims [
 	return nil
 }
 
-func (p *chainCheck) noteErasure(event Position) {
+func (p *chainCheck) noteErasure(event domain.Position) {
 	if i, known := slices.BinarySearch(p.Erasures, event); !known {
 		p.Erasures = slices.Insert(p.Erasures, i, event)
 	}
@@ -50,9 +51,9 @@ func (p *chainCheck) noteErasure(event Position) {
 // resealExemption identifies the log.resealed events (records of erased fields) that are valid without a message.erased event
 // in the log. Retention and restores verify such records and append them again, but may drop the erasure events.
 type resealExemption struct {
-	lastRestore        Position // the last log.restored event
-	compactedEnd       Position // the end of the compacted partitions
-	firstSealAfterDrop Position // the first log.sealed event after retention's log.dropped and log.resealed events
+	lastRestore        domain.Position // the last log.restored event
+	compactedEnd       domain.Position // the end of the compacted partitions
+	firstSealAfterDrop domain.Position // the first log.sealed event after retention's log.dropped and log.resealed events
 }
 
 func (r *resealExemption) appliesTo(c *tree.Claim) bool {
@@ -90,20 +91,20 @@ $q$, leat_core.parts($1, $2, '{message.erased}', true), 0, 1) x (position bigint
 // findErasure returns the message.erased event that explains a rewritten field, or 0. It searches backwards from the
 // field's log.resealed event, which the erasure appended in the same transaction, and adds each erasure that it reads
 // to known.
-func findErasure(ctx context.Context, tx pgx.Tx, known *tree.Erasures, c *tree.Claim) (Position, error) {
+func findErasure(ctx context.Context, tx pgx.Tx, known *tree.Erasures, c *tree.Claim) (domain.Position, error) {
 	after, to := max(c.Position, c.After), c.Event
 	if c.Marker > 0 {
 		after, to = c.Marker-1, c.Marker
 	}
 	for known.Account(c) == 0 && to > after {
 		rows, _ := tx.Query(ctx, lastErasureSQL, after, to)
-		last, err := pgx.CollectRows(rows, pgx.RowTo[Position])
+		last, err := pgx.CollectRows(rows, pgx.RowTo[domain.Position])
 		if err != nil || len(last) == 0 {
 			return 0, err
 		}
 		to = last[0] - 1
 		err = withScopedLocks(ctx, tx, func() error {
-			return readEvents(ctx, tx, last, func(_ Position, row [][]byte) error {
+			return readEvents(ctx, tx, last, func(_ domain.Position, row [][]byte) error {
 				known.Note(new(rowEvent).decode(row, nil))
 				return nil
 			})

@@ -9,18 +9,19 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 )
 
 // ExportFunc writes the events of a page of the chain, one per line, and verifies them in the same read. It returns their
 // Merkle tree segments, whose salts fit the lines even if an erasure runs meanwhile. After a fault or an error, the lines
 // have to be discarded.
-type ExportFunc func(ctx context.Context, w io.Writer) ([]tree.Stored, []ChainFault, error)
+type ExportFunc func(ctx context.Context, w io.Writer) ([]tree.Stored, []domain.ChainFault, error)
 
 // PlanExport is VerifyChain in two steps, for package archive. It checks only the seals of the next page, and leaves its events
 // to the returned function. That is nil for a page of events that retention has kept, which is verified at once.
-func (s *Store) PlanExport(ctx context.Context, after ChainPoint) (ChainPage, ExportFunc, error) {
-	var groups [][]Seal
+func (s *Store) PlanExport(ctx context.Context, after domain.ChainPoint) (domain.ChainPage, ExportFunc, error) {
+	var groups [][]domain.Seal
 	page, err := s.checkPage(ctx, after, func(tx pgx.Tx, p *chainCheck) error {
 		kept, err := p.checkBegin(ctx, tx)
 		if err != nil {
@@ -41,13 +42,13 @@ func (s *Store) PlanExport(ctx context.Context, after ChainPoint) (ChainPage, Ex
 			page.Bytes += seals[i].Bytes
 		}
 	}
-	return page, func(ctx context.Context, w io.Writer) ([]tree.Stored, []ChainFault, error) {
+	return page, func(ctx context.Context, w io.Writer) ([]tree.Stored, []domain.ChainFault, error) {
 		return s.export(ctx, w, groups)
 	}, nil
 }
 
 // export reads each group of seals in a transaction of its own, because an old snapshot slows the queues down.
-func (s *Store) export(ctx context.Context, w io.Writer, groups [][]Seal) ([]tree.Stored, []ChainFault, error) {
+func (s *Store) export(ctx context.Context, w io.Writer, groups [][]domain.Seal) ([]tree.Stored, []domain.ChainFault, error) {
 	if err := s.signCheckpoint(ctx); err != nil {
 		return nil, nil, err
 	}
@@ -80,14 +81,14 @@ type exporter struct {
 	segments []tree.Stored
 }
 
-func (x *exporter) copySeals(ctx context.Context, tx pgx.Tx, seals []Seal) error {
+func (x *exporter) copySeals(ctx context.Context, tx pgx.Tx, seals []domain.Seal) error {
 	after, to := seals[0].From-1, seals[len(seals)-1].To
 	segments, err := queryStoredSegments(ctx, tx, segmentsSQL, after, to, true, nil)
 	if err != nil {
 		return err
 	}
 	x.segments = append(x.segments, segments...)
-	names := map[ChannelID]string{}
+	names := map[domain.ChannelID]string{}
 	if len(segments) < len(seals) { // the seals of earlier releases have no segment
 		if names, err = channelNames(ctx, tx, after, to, nil); err != nil {
 			return err

@@ -10,20 +10,21 @@ import (
 
 	"golang.org/x/mod/sumdb/tlog"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
 // OfflineChain verifies an archive's hash chain without a database, for package archive. It rehashes only the events
 // sealed by earlier releases, because the Merkle tree proves newer ones.
 type OfflineChain struct {
-	seals  []Seal
+	seals  []domain.Seal
 	erased erasedMessages
 	search sealSearch
 }
 
 // Note records what verification needs from an archived event: a hash chain seal, or the digests of erased messages.
 func (c *OfflineChain) Note(e *wire.Event) error {
-	switch Kind(e.Kind) {
+	switch domain.Kind(e.Kind) {
 	case LogSealed:
 		seal, err := parseSeal(e.Data)
 		c.Add(seal)
@@ -38,7 +39,7 @@ func (c *OfflineChain) Note(e *wire.Event) error {
 		}
 		for i, id := range e.Messages {
 			if data.Payloads[i] != nil {
-				c.erased[Position(id)] = erasedMessage{e.Position, contentDigests{unhex(data.Payloads[i]), unhex(data.Headers[i])}}
+				c.erased[domain.Position(id)] = erasedMessage{e.Position, contentDigests{unhex(data.Payloads[i]), unhex(data.Headers[i])}}
 			}
 		}
 	}
@@ -54,13 +55,13 @@ func unhex(text *string) []byte {
 }
 
 // Add adds the next seal.
-func (c *OfflineChain) Add(seal Seal) { c.seals = append(c.seals, seal) }
+func (c *OfflineChain) Add(seal domain.Seal) { c.seals = append(c.seals, seal) }
 
 // Link checks that the seals form a chain from begin to end. It returns the ranges that an earlier
 // release has sealed, or a position at which the chain is broken.
-func (c *OfflineChain) Link(begin, end ChainPoint) (unsalted []Seal, broken Position, err error) {
+func (c *OfflineChain) Link(begin, end domain.ChainPoint) (unsalted []domain.Seal, broken domain.Position, err error) {
 	last := begin
-	for _, seal := range slices.DeleteFunc(c.seals, func(s Seal) bool { return s.To <= begin.To }) {
+	for _, seal := range slices.DeleteFunc(c.seals, func(s domain.Seal) bool { return s.To <= begin.To }) {
 		if seal.From != last.To+1 || seal.Previous != last.Digest || sealDigest(&seal) != seal.Digest {
 			return nil, last.To + 1, fmt.Errorf("the seal after position %d does not continue the chain", last.To)
 		}
@@ -70,7 +71,7 @@ func (c *OfflineChain) Link(begin, end ChainPoint) (unsalted []Seal, broken Posi
 		}
 	}
 	if last.To < end.To { // earlier releases did not archive the last seals
-		return append(unsalted, Seal{From: last.To + 1, To: end.To, Previous: last.Digest, Digest: end.Digest}), 0, nil
+		return append(unsalted, domain.Seal{From: last.To + 1, To: end.To, Previous: last.Digest, Digest: end.Digest}), 0, nil
 	}
 	if last.To != end.To || last.Digest != end.Digest {
 		return nil, end.To, fmt.Errorf("the chain does not end at position %d with the digest of the manifest", end.To)
@@ -81,7 +82,7 @@ func (c *OfflineChain) Link(begin, end ChainPoint) (unsalted []Seal, broken Posi
 // agreesWithErasure reports whether a message listed in an erasure is either erased, or still matches the digests that the erasure
 // recorded.
 func (c *OfflineChain) agreesWithErasure(row [][]byte) bool {
-	kept, fault := c.erased.contentDigestsOf(Position(decodeInteger(row[positionColumn])), row)
+	kept, fault := c.erased.contentDigestsOf(domain.Position(decodeInteger(row[positionColumn])), row)
 	if fault == "" {
 		return true
 	}
@@ -91,10 +92,10 @@ func (c *OfflineChain) agreesWithErasure(row [][]byte) bool {
 
 // MatchesKept reports whether event rows hash to the digest recorded for a block of events that survived retention.
 // leaves holds the leaf hashes of those events that are in the Merkle tree.
-func (c *OfflineChain) MatchesKept(block Block, rows [][][]byte, leaves map[Position]Digest) bool {
+func (c *OfflineChain) MatchesKept(block domain.Block, rows [][][]byte, leaves map[domain.Position]domain.Digest) bool {
 	var b blockHasher
 	for _, row := range rows {
-		if leaf, inTree := leaves[Position(decodeInteger(row[positionColumn]))]; inTree {
+		if leaf, inTree := leaves[domain.Position(decodeInteger(row[positionColumn]))]; inTree {
 			b.addLeaf(row, tlog.Hash(leaf))
 		} else if c.agreesWithErasure(row) {
 			unsaltedHasher(c.erased, false)(&b, row)
@@ -107,11 +108,11 @@ func (c *OfflineChain) MatchesKept(block Block, rows [][][]byte, leaves map[Posi
 
 // Matches reports whether event rows hash to the digest of a seal that Link returned. Seals must be checked in order.
 // ends and guessed are the known seal boundaries and the channels with guessed IDs, as in ImportedLog.
-func (c *OfflineChain) Matches(seal Seal, rows [][][]byte, ends []Position, guessed []GuessedChannel) bool {
+func (c *OfflineChain) Matches(seal domain.Seal, rows [][][]byte, ends []domain.Position, guessed []GuessedChannel) bool {
 	s := &c.search
 	if s.candidateIDs == nil {
 		s.guessedChannels = guessed
-		s.candidateIDs = map[ChannelID]ChannelID{}
+		s.candidateIDs = map[domain.ChannelID]domain.ChannelID{}
 		for _, g := range guessed {
 			s.candidateIDs[g.ID] = g.ID
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -37,7 +38,7 @@ func TestForgedErasuresAreFound(t *testing.T) {
 	}
 	c.exec(`create table public.events as table leat.events; create table public.segments as table leat.tree_segments`)
 	for what, forgery := range map[string]struct {
-		position eventstore.Position
+		position domain.Position
 		set      string
 		before   func()
 		fault    string
@@ -77,7 +78,7 @@ func TestForgedErasuresAreFound(t *testing.T) {
 	require.Empty(t, c.verify(nil).Faults)
 
 	require.NoError(t, c.redact(3, `headers = '{"iban": "XX99"}'`))
-	_, err := c.store.Prove(t.Context(), eventstore.ProofRequest{MessageID: 3, Events: []eventstore.Position{3}})
+	_, err := c.store.Prove(t.Context(), eventstore.ProofRequest{MessageID: 3, Events: []domain.Position{3}})
 	require.ErrorContains(t, err, impossible)
 }
 
@@ -143,9 +144,9 @@ func TestForgedSealsAreFound(t *testing.T) {
 func TestForgedRetentionIsFound(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
-	var kept []eventstore.Position
+	var kept []domain.Position
 	for range 3 {
-		kept = append(kept, eventstore.Position(c.number(`select leat.publish('q', 'x')`)))
+		kept = append(kept, domain.Position(c.number(`select leat.publish('q', 'x')`)))
 		c.seal()
 	}
 	c.compact()
@@ -165,7 +166,7 @@ func TestForgedRetentionIsFound(t *testing.T) {
 		if _, err := tx.Exec(t.Context(), `set local session_replication_role = replica`); err != nil {
 			return err
 		}
-		_, err := eventstore.ImportKeptTx(t.Context(), tx, eventstore.Position(c.number(`select event from leat.log_begin`)))
+		_, err := eventstore.ImportKeptTx(t.Context(), tx, domain.Position(c.number(`select event from leat.log_begin`)))
 		return err
 	}))
 	c.requireFault("not in the Merkle tree")
@@ -182,7 +183,7 @@ func TestSigningBeginsAfterRetention(t *testing.T) {
 	signing(t, c.store)
 	signed, err := c.store.Checkpoint(t.Context(), 0)
 	require.NoError(t, err)
-	digest, err := eventstore.ParseDigest(signed.Digest)
+	digest, err := domain.ParseDigest(signed.Digest)
 	require.NoError(t, err)
 	found := c.verify(&digest)
 	require.Empty(t, found.Faults)
@@ -195,7 +196,7 @@ func TestVerificationReleasesItsLocks_Long(t *testing.T) {
 	const partitions = 18
 	dbtest.Age(t, c.pool, partitions)
 	require.NoError(t, c.store.SealAll(t.Context(), 0))
-	c.erase(eventstore.Position(c.number(`select min(position) from leat.events where kind = 'message.published'`)), "")
+	c.erase(domain.Position(c.number(`select min(position) from leat.events where kind = 'message.published'`)), "")
 	page, held, err := c.store.PartitionsHeld(t.Context())
 	require.NoError(t, err)
 	require.Empty(t, page.Faults)

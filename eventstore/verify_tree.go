@@ -5,14 +5,15 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 )
 
 // checkSegments compares the Merkle tree with the events of a range that were just hashed. Anyone who alters events can
 // recompute their block digests, so only this check ties them to a signed checkpoint.
-func (p *chainCheck) checkSegments(ctx context.Context, tx pgx.Tx, d *blockDigester, after, to Position) error {
+func (p *chainCheck) checkSegments(ctx context.Context, tx pgx.Tx, d *blockDigester, after, to domain.Position) error {
 	if d.uncoveredPosition > 0 {
-		p.addFault(ChainFault{Kind: FaultAdded, From: d.uncoveredPosition, To: d.uncoveredPosition, Found: 1, Detail: "the event is not in the Merkle tree"})
+		p.addFault(domain.ChainFault{Kind: domain.FaultAdded, From: d.uncoveredPosition, To: d.uncoveredPosition, Found: 1, Detail: "the event is not in the Merkle tree"})
 	}
 	var claims []tree.Claim
 	for _, s := range d.segments {
@@ -24,7 +25,7 @@ func (p *chainCheck) checkSegments(ctx context.Context, tx pgx.Tx, d *blockDiges
 		some, err := s.Verify()
 		claims = append(claims, some...)
 		if err != nil {
-			p.addFault(ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Detail: err.Error()})
+			p.addFault(domain.ChainFault{Kind: domain.FaultSeal, From: s.From, To: s.To, Detail: err.Error()})
 		}
 	}
 	return p.checkRewriteClaims(ctx, tx, claims)
@@ -39,7 +40,7 @@ where s.last_position >= coalesce((select max(b.last_position) from leat.tree_se
 order by s.last_position`
 
 // eachSegmentRoot visits the segments that end in a range, and says of each whether it continues the tree.
-func eachSegmentRoot(ctx context.Context, tx pgx.Tx, from, to Position, visit func(s *tree.Stored, linked bool)) error {
+func eachSegmentRoot(ctx context.Context, tx pgx.Tx, from, to domain.Position, visit func(s *tree.Stored, linked bool)) error {
 	var (
 		before, this tree.Stored
 		root         []byte
@@ -61,8 +62,8 @@ const brokenTreeReason = "this part of the Merkle tree is missing, or does not c
 
 // verifyRoots checks that consecutive hash chain seals match the Merkle tree segments for their ranges, and that each
 // segment extends the tree before it. This ensures that the last seal's root covers all earlier ones.
-func (p *chainCheck) verifyRoots(ctx context.Context, tx pgx.Tx, seals []Seal) error {
-	waiting := map[Position]*Seal{}
+func (p *chainCheck) verifyRoots(ctx context.Context, tx pgx.Tx, seals []domain.Seal) error {
+	waiting := map[domain.Position]*domain.Seal{}
 	for i := range seals {
 		if seals[i].Algorithm == sealAlgorithm {
 			waiting[seals[i].To] = &seals[i]
@@ -71,14 +72,14 @@ func (p *chainCheck) verifyRoots(ctx context.Context, tx pgx.Tx, seals []Seal) e
 	err := eachSegmentRoot(ctx, tx, seals[0].From, seals[len(seals)-1].To, func(s *tree.Stored, linked bool) {
 		switch seal := waiting[s.To]; {
 		case seal == nil:
-			p.addFault(ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Detail: "this part of the Merkle tree has no seal"})
+			p.addFault(domain.ChainFault{Kind: domain.FaultSeal, From: s.From, To: s.To, Detail: "this part of the Merkle tree has no seal"})
 		case linked && s.From == seal.From && s.Size == seal.Size && s.Root == seal.Root && s.Size-s.First == seal.Events:
 			delete(waiting, s.To)
 		}
 	})
 	for _, seal := range seals {
 		if waiting[seal.To] != nil {
-			p.addFault(ChainFault{Kind: FaultSeal, From: seal.From, To: seal.To, Seal: seal.Position, Detail: brokenTreeReason})
+			p.addFault(domain.ChainFault{Kind: domain.FaultSeal, From: seal.From, To: seal.To, Seal: seal.Position, Detail: brokenTreeReason})
 		}
 	}
 	return err
@@ -92,7 +93,7 @@ func (p *chainCheck) verifyKeptBlock(ctx context.Context, tx pgx.Tx, block seale
 	}
 	return eachSegmentRoot(ctx, tx, block.from, block.To, func(s *tree.Stored, linked bool) {
 		if !linked {
-			p.addFault(ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Seal: block.sealPosition, Detail: brokenTreeReason})
+			p.addFault(domain.ChainFault{Kind: domain.FaultSeal, From: s.From, To: s.To, Seal: block.sealPosition, Detail: brokenTreeReason})
 		}
 	})
 }
@@ -108,7 +109,7 @@ from leat_core.walk($q$
 $q$, leat_core.parts($1, null, '{log.sealed}'), $1::bigint, 1) s (data jsonb, position bigint)`
 
 // sealOf returns the seal that covers a position. Its Position is 0 if there is none.
-func sealOf(ctx context.Context, tx pgx.Tx, position Position) (seal Seal, err error) {
+func sealOf(ctx context.Context, tx pgx.Tx, position domain.Position) (seal domain.Seal, err error) {
 	rows, _ := tx.Query(ctx, sealOfSQL, position)
 	_, err = pgx.ForEachRow(rows, []any{&seal, &seal.Position}, func() error { return nil })
 	return seal, err

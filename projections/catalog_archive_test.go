@@ -13,6 +13,7 @@ import (
 	httpapi "leat/api/http"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 	"leat/migrations/dbtest"
 	"leat/queries"
@@ -24,7 +25,7 @@ func (w *world) requireRestorable() {
 	w.t.Helper()
 	ctx, dir := w.t.Context(), w.t.TempDir()
 	source := logSource{eventstore.New(w.pool), queries.New(w.pool)}
-	_, _, err := archive.Write(ctx, source, dir, archive.Format(w.pick("ndjson", "parquet")), func(_, _ eventstore.Position) {})
+	_, _, err := archive.Write(ctx, source, dir, archive.Format(w.pick("ndjson", "parquet")), func(_, _ domain.Position) {})
 	require.NoError(w.t, err)
 
 	restore, err := archive.NewRestore(ctx, archive.RestoreConfig{Dir: dir})
@@ -47,15 +48,15 @@ type logSource struct {
 	queries *queries.Queries
 }
 
-func (s logSource) Seal(ctx context.Context) (eventstore.Position, error) {
+func (s logSource) Seal(ctx context.Context) (domain.Position, error) {
 	return 0, s.SealAll(ctx, 0)
 }
 
-func (s logSource) Verify(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
+func (s logSource) Verify(ctx context.Context, after domain.ChainPoint) (domain.ChainPage, error) {
 	return s.VerifyChain(ctx, after, nil)
 }
 
-func (s logSource) Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error) {
+func (s logSource) Segments(ctx context.Context, after, to domain.Position) ([]json.RawMessage, error) {
 	return s.ExportSegments(ctx, after, to)
 }
 
@@ -63,9 +64,9 @@ func (s logSource) Note(ctx context.Context, r eventstore.ArchivedRange) error {
 	return failure(s.NoteArchive(ctx, "", r))
 }
 
-func (s logSource) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[wire.Event, error] {
+func (s logSource) Events(ctx context.Context, kind domain.Kind, from domain.Position) iter.Seq2[wire.Event, error] {
 	return func(yield func(wire.Event, error) bool) {
-		for filter := (queries.EventsFilter{From: from, Kinds: []eventstore.Kind{kind}}); ; {
+		for filter := (queries.EventsFilter{From: from, Kinds: []domain.Kind{kind}}); ; {
 			page, next, err := s.queries.Events(ctx, filter)
 			if err != nil {
 				yield(wire.Event{}, err)
@@ -82,7 +83,7 @@ func (s logSource) Events(ctx context.Context, kind eventstore.Kind, from events
 	}
 }
 
-func (s logSource) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
+func (s logSource) Copy(ctx context.Context, w io.Writer, from, to domain.Position, kept bool) error {
 	for filter := (queries.EventsFilter{From: from, To: to, Kept: kept}); ; {
 		page, next, err := s.queries.Events(ctx, filter)
 		for i := 0; err == nil && i < len(page); i++ {

@@ -17,6 +17,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
@@ -182,9 +183,9 @@ func (w *world) play(n int) {
 	steps := slices.Concat(w.steps())
 	for range n {
 		if err := steps[w.random.IntN(len(steps))](); err != nil {
-			var refusal *eventstore.Error
+			var refusal *domain.Error
 			require.ErrorAs(w.t, err, &refusal)
-			require.False(w.t, refusal.Code == eventstore.InvalidField && refusal.Field != "offset", err)
+			require.False(w.t, refusal.Code == domain.InvalidField && refusal.Field != "offset", err)
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -96,7 +97,7 @@ func TestCatalogOutlivesRetention_Long(t *testing.T) {
 		w.rebuild()
 		require.Equal(t, before, w.state())
 		require.Len(t, w.texts(`select l::text from leat_core.catalog_at(null::leat.links, $1) l`, end), 1)
-		require.ErrorIs(t, w.sql(`select leat_core.catalog_at(null::leat.links, $1)`, end-1), &eventstore.Error{Code: eventstore.EventsGone})
+		require.ErrorIs(t, w.sql(`select leat_core.catalog_at(null::leat.links, $1)`, end-1), &domain.Error{Code: domain.EventsGone})
 	}
 	w.play(40)
 	w.requireRebuildable()

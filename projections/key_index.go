@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -39,7 +39,7 @@ func (v *Views) IndexKeys(ctx context.Context) error {
 
 // keyIndexMismatch is a range of log positions for which the key index differs from the log.
 type keyIndexMismatch struct {
-	Low       eventstore.Position
+	Low       domain.Position
 	Log, View json.RawMessage
 }
 
@@ -78,7 +78,7 @@ func (v *Views) repairKeyIndex(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var low *eventstore.Position
+	var low *domain.Position
 	if len(wrong) > 0 {
 		low = &wrong[0].Low
 		v.logger.Warn("the key index differs from the log, and is built anew", "view", string(wrong[0].View))

@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -75,8 +76,8 @@ func (m *model) checkPast(t *rapid.T) {
 	require.Empty(t, m.texts(t, `select d::text from leat_core.verify_snapshots() d`))
 	for range min(3, len(m.past)) {
 		r := rapid.SampledFrom(m.past).Draw(t, "position")
-		circuits, _, err := queries.New(m.pool).Circuits(context.Background(), queries.CircuitsFilter{AsOf: &queries.Moment{Position: eventstore.Position(r.position)}})
-		if errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
+		circuits, _, err := queries.New(m.pool).Circuits(context.Background(), queries.CircuitsFilter{AsOf: &queries.Moment{Position: domain.Position(r.position)}})
+		if errors.Is(err, &domain.Error{Code: domain.EventsGone}) {
 			continue
 		}
 		require.NoError(t, err)

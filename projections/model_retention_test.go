@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -27,7 +28,7 @@ const contentsSQL = `
 // needed returns what retention must not change: all contents, and the histories of the oldest messages.
 func (m *model) needed(t *rapid.T) (contents []string, histories []queries.Event) {
 	for _, id := range slices.Sorted(maps.Keys(m.messages))[:min(4, len(m.messages))] {
-		h, _, err := queries.New(m.pool).History(context.Background(), eventstore.MessageID(id), queries.HistoryFilter{})
+		h, _, err := queries.New(m.pool).History(context.Background(), domain.MessageID(id), queries.HistoryFilter{})
 		require.NoError(t, err)
 		histories = append(histories, slices.DeleteFunc(h.Events, func(e queries.Event) bool { return e.Kind == eventstore.CircuitOpened })...)
 	}
@@ -38,7 +39,7 @@ func requireIntactChain(t *rapid.T, pool *pgxpool.Pool) {
 	store := eventstore.New(pool)
 	start, err := store.ChainStart(context.Background())
 	require.NoError(t, err)
-	for page := (eventstore.ChainPage{End: start, More: true}); page.More; {
+	for page := (domain.ChainPage{End: start, More: true}); page.More; {
 		page, err = store.VerifyChain(context.Background(), page.End, nil)
 		require.NoError(t, err)
 		require.Empty(t, page.Faults)

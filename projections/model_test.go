@@ -16,6 +16,7 @@ import (
 	"pgregory.net/rapid"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/projections/testdata/invariants"
@@ -591,7 +592,7 @@ func (m *model) erase(t *rapid.T) {
 	origin := rapid.SampledFrom(slices.Compact(origins)).Draw(t, "origin")
 	ctx := context.Background()
 	require.NoError(t, pgx.BeginFunc(ctx, m.pool, func(tx pgx.Tx) error {
-		redaction, err := eventstore.BeginRedaction(ctx, tx, []eventstore.Position{eventstore.Position(origin)})
+		redaction, err := eventstore.BeginRedaction(ctx, tx, []domain.Position{domain.Position(origin)})
 		require.NoError(t, err)
 		_, err = tx.Exec(ctx, `select leat_core.purge_erased(array[$1::bigint], 'test'), leat_core.erase_contents(array[$1::bigint], 'test', 'asked')`, origin)
 		require.NoError(t, err)

@@ -4,13 +4,13 @@ import (
 	"context"
 	"fmt"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Sample is the result of comparing some messages of the queues with the log.
 type Sample struct {
-	Messages  int64                // messages compared, including those that have left their queues
-	Different eventstore.MessageID // a message whose view differs from the log, or 0
+	Messages  int64            // messages compared, including those that have left their queues
+	Different domain.MessageID // a message whose view differs from the log, or 0
 }
 
 const verifySampleSQL = `-- projections.verifySample

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // recountInterval is how often all queues are recounted. This catches SQL callers whose snapshot predates a queue's limit.
@@ -21,7 +22,7 @@ type recountProgress struct {
 	// Log positions that track the recounts. Channel changes up to recountedTo need no further recount. nextRecountedTo is its next
 	// value, which takes effect after a recount that started once all transactions writing positions up to lastAssignedPosition had
 	// ended.
-	recountedTo, nextRecountedTo, lastAssignedPosition eventstore.Position
+	recountedTo, nextRecountedTo, lastAssignedPosition domain.Position
 
 	failing eventstore.FailingChannels
 }
@@ -81,11 +82,11 @@ func (v *Views) MendSizes(ctx context.Context) error {
 // recountStart is the state in which a recount began.
 type recountStart struct {
 	alone          bool // false: another broker was recounting, so this one did nothing
-	settled, drawn eventstore.Position
+	settled, drawn domain.Position
 }
 
 // recount mends and merges the sizes of the queues in a scope. Unless after is nil, it mends only those whose policy has changed since.
-func (v *Views) recount(ctx context.Context, after *eventstore.Position, scope eventstore.Scope) (r recountStart, err error) {
+func (v *Views) recount(ctx context.Context, after *domain.Position, scope eventstore.Scope) (r recountStart, err error) {
 	err = pgx.BeginFunc(ctx, v.pool, func(tx pgx.Tx) error {
 		if err := tx.QueryRow(ctx, lockSizesSQL).Scan(&r.alone, &r.settled, &r.drawn); err != nil || !r.alone {
 			return err

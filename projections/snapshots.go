@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -19,7 +19,7 @@ select leat_core.take_snapshot() is not null`
 )
 
 // snapshotLag is the part of the log that has no snapshot yet.
-type snapshotLag struct{ settled, lastSnapshot eventstore.Position }
+type snapshotLag struct{ settled, lastSnapshot domain.Position }
 
 // Snapshot takes the view snapshots that are due, from which point-in-time queries start. Each is a short transaction,
 // and many brokers may share the work. It starts no new snapshot after the time limit; 0 means no limit. Call it every
@@ -99,7 +99,7 @@ delete from leat.checkpoint_runs r where r.checkpoint = (table wrong)`
 // them, which loses their record of messages that retention has dropped.
 func (v *Views) repairSnapshots(ctx context.Context) error {
 	for _, all := range []bool{false, true} {
-		var first eventstore.Position
+		var first domain.Position
 		err := v.withLogLocked(ctx, func(tx pgx.Tx) error { return tx.QueryRow(ctx, firstInvalidSnapshotSQL).Scan(&first) })
 		if errors.Is(err, pgx.ErrNoRows) {
 			break

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/progress"
 	"leat/eventstore/supervise"
 	"leat/projections/async"
@@ -38,8 +39,8 @@ func New(pool *pgxpool.Pool, logger *slog.Logger) *Views {
 // point or a catalog row instead. Log or View is nil if that side lacks the object. For a difference in a view
 // snapshot, their JSON field "snapshot" has the snapshot's position.
 type Difference struct {
-	MessageID eventstore.MessageID
-	ChannelID eventstore.ChannelID
+	MessageID domain.MessageID
+	ChannelID domain.ChannelID
 	Log       json.RawMessage
 	View      json.RawMessage
 }
@@ -311,8 +312,8 @@ select leat_core.checkpoint()`
 
 // Checkpoint copies the views, so that a rebuild can start from the copy. It returns the copy's position, or nil if the
 // log has not grown enough.
-func (v *Views) Checkpoint(ctx context.Context) (*eventstore.Position, error) {
-	var position *eventstore.Position
+func (v *Views) Checkpoint(ctx context.Context) (*domain.Position, error) {
+	var position *domain.Position
 	if err := v.pool.QueryRow(ctx, takeCheckpointSQL).Scan(&position); err != nil {
 		return nil, fmt.Errorf("checkpoint queue views: %w", err)
 	}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
@@ -48,7 +48,7 @@ func (q *Queries) Users(ctx context.Context) ([]User, error) {
 
 // User returns a user.
 func (q *Queries) User(ctx context.Context, name string) (User, error) {
-	none := eventstore.NewError(eventstore.UserNotFound, "There is no user %.300q.", name)
+	none := domain.NewError(domain.UserNotFound, "There is no user %.300q.", name)
 	if request.CheckText("user", name) != nil {
 		return User{}, none
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -28,7 +29,7 @@ func TestClosedPartitionsChangeNoAnswer_Long(t *testing.T) {
 	do(`select leat.ack('aged-waiting', array(select receipt from leat.poll('aged-waiting', 1)))`)
 	rows, _ := pool.Query(ctx, `select unnest(coalesce(message_ids, array[position])) from leat.events
 		where kind in ('message.published', 'message.copied') and position < 2 * 8388608 order by 1`)
-	ids, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.MessageID])
+	ids, err := pgx.CollectRows(rows, pgx.RowTo[domain.MessageID])
 	require.NoError(t, err)
 	require.Len(t, ids, 20)
 
@@ -49,7 +50,7 @@ func TestClosedPartitionsChangeNoAnswer_Long(t *testing.T) {
 		middle, err := q.Message(ctx, ids[15])
 		require.NoError(t, err)
 		for _, f := range []queries.EventsFilter{
-			{}, {Backwards: true}, {Since: middle.PublishedAt}, {Channel: "aged-done", Kinds: []eventstore.Kind{eventstore.MessageAcked}},
+			{}, {Backwards: true}, {Since: middle.PublishedAt}, {Channel: "aged-done", Kinds: []domain.Kind{eventstore.MessageAcked}},
 		} {
 			f.Limit = queries.MaxLimit
 			events, _, err := q.Events(ctx, f)

@@ -6,15 +6,15 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
 
 // Appended is a message that an earlier append has stored.
 type Appended struct {
-	MessageID      eventstore.MessageID
-	Offset         eventstore.Offset
+	MessageID      domain.MessageID
+	Offset         domain.Offset
 	Version        int64
 	RoutedTo       []string
 	DeadLetteredIn []string

@@ -6,20 +6,20 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/stmt"
 )
 
 // Archive is the state of continuous archiving.
 type Archive struct {
 	Location string
-	Interval time.Duration       // how long an event waits for its file at most
-	To       eventstore.Position // the archive has the log up to here
+	Interval time.Duration   // how long an event waits for its file at most
+	To       domain.Position // the archive has the log up to here
 	Files    int
 	Lag      time.Duration // age of the oldest unarchived event, ignoring log.sealed and log.archived
 	Erasures int           // erasures not yet applied to the archive
 	// LastErasureEnd is the highest log position covered by any erasure not yet applied to the archive.
-	LastErasureEnd eventstore.Position
+	LastErasureEnd domain.Position
 	Failure        string // error of the archiver's last run
 	Due            bool   // an archiver run is due
 

@@ -9,7 +9,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/priority"
 	"leat/eventstore/spec"
@@ -30,7 +29,7 @@ where c.name = $2
 
 // channelAt returns the channel that had the name at the moment.
 func (q *Queries) channelAt(ctx context.Context, name string, m Moment) (channelRef, error) {
-	missing := eventstore.NewError(eventstore.ChannelNotFound, "There was no channel %.300q at position %d.", name, m.Position)
+	missing := domain.NewError(domain.ChannelNotFound, "There was no channel %.300q at position %d.", name, m.Position)
 	if request.CheckText("channel", name) != nil {
 		return channelRef{}, missing
 	}
@@ -42,10 +41,10 @@ func (q *Queries) channelAt(ctx context.Context, name string, m Moment) (channel
 }
 
 // queueAt returns the queue that had the name at the moment.
-func (q *Queries) queueAt(ctx context.Context, name string, m Moment) (eventstore.ChannelID, error) {
+func (q *Queries) queueAt(ctx context.Context, name string, m Moment) (domain.ChannelID, error) {
 	c, err := q.channelAt(ctx, name, m)
 	if err == nil && (c.Kind == spec.Exchange || c.Kind == spec.Stream) {
-		e := eventstore.NewError(eventstore.ChannelNotFound, "There was no queue %q at position %d: it was of the kind %s.", name, m.Position, c.Kind)
+		e := domain.NewError(domain.ChannelNotFound, "There was no queue %q at position %d: it was of the kind %s.", name, m.Position, c.Kind)
 		e.Subcode = domain.SubcodeWrongKind
 		return c.ID, e
 	}
@@ -182,7 +181,7 @@ join leat.channels c on c.id = r.channel_id
 order by r.channel_id, r.routing_key`
 
 func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after request.KeysetCursor, limit int) ([]Circuit, error) {
-	var channel *eventstore.ChannelID
+	var channel *domain.ChannelID
 	if f.Channel != "" {
 		found, err := q.channelAt(ctx, f.Channel, *f.AsOf)
 		if err != nil {
@@ -228,7 +227,7 @@ func (q *Queries) withAsOfTx(ctx context.Context, m Moment, read func(pgx.Tx) er
 			return read(tx)
 		})
 		if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused.Code == "57014" && ctx.Err() == nil {
-			slow := eventstore.NewError(eventstore.Busy, "Reading the log up to this moment takes longer than %s.", asOfTimeout)
+			slow := domain.NewError(domain.Busy, "Reading the log up to this moment takes longer than %s.", asOfTimeout)
 			slow.RetryAfter = asOfTimeout
 			return slow
 		}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
@@ -49,7 +49,7 @@ func (q *Queries) messagesAsOf(
 	after = min(after, request.Cursor(m.Position))
 	err = q.withAsOfTx(ctx, m, func(tx pgx.Tx) error {
 		for wanted := int64(limit + 1); ; wanted *= 16 {
-			var end *eventstore.MessageID
+			var end *domain.MessageID
 			err := tx.QueryRow(ctx, pageEndSQL, m.Position, channel, after, state, wanted).Scan(&end)
 			if err == nil {
 				rows, err = stmt.Collect(ctx, tx, withTotal(scanMessage), messagesAsOfSQL, channel, after, limit+1, state, f.Payload, request.PageBytes(ctx),
@@ -62,7 +62,7 @@ func (q *Queries) messagesAsOf(
 	})
 	for _, r := range rows {
 		if r.row.PublishedAt.Unix() == 0 { // the message was in the queue then, but its payload has left the log since
-			return nil, errors.Join(err, q.db.CheckRetained(ctx, eventstore.Position(r.row.OriginID)))
+			return nil, errors.Join(err, q.db.CheckRetained(ctx, domain.Position(r.row.OriginID)))
 		}
 	}
 	return rows, err

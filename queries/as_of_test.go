@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
@@ -31,7 +32,7 @@ type picture struct {
 // watched is the number of messages that the test also queries individually at each moment.
 const watched = 12
 
-func (b bench) picture(m *queries.Moment, watch []eventstore.MessageID) picture {
+func (b bench) picture(m *queries.Moment, watch []domain.MessageID) picture {
 	b.t.Helper()
 	ctx := b.t.Context()
 	p := picture{Messages: map[string][]queries.Message{}, Dead: map[string][]queries.Message{}, Single: map[string]any{}, Filtered: map[string][]queries.Message{}}
@@ -109,7 +110,7 @@ func TestG1AsOfIsWhatWasThen_Long(t *testing.T) {
 	declare("f")
 	dbtest.Partitions(t, b.pool, 256)
 	var (
-		watch    []eventstore.MessageID
+		watch    []domain.MessageID
 		moments  []queries.Moment
 		pictures []picture
 	)
@@ -177,7 +178,7 @@ func TestG1AsOfIsWhatWasThen_Long(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, moments[i].Position, byTime.Position)
 		for _, m := range []queries.Moment{byPosition, byTime} {
-			known := make([]eventstore.MessageID, 0, watched)
+			known := make([]domain.MessageID, 0, watched)
 			for _, id := range watch {
 				if _, ok := want.Single[id.String()]; ok {
 					known = append(known, id)
@@ -201,19 +202,19 @@ func TestAsOfAtTheEdges(t *testing.T) {
 	b.declare("q", commands.ChannelSpec{})
 	b.declare("s", commands.ChannelSpec{Kind: "stream"})
 	published := b.publish("q", commands.Message{Payload: []byte("1"), Delay: 50 * time.Millisecond}, commands.Message{Payload: []byte("2"), TTL: time.Hour})
-	id := eventstore.Position(published[1])
+	id := domain.Position(published[1])
 
 	_, err := b.MomentAt(ctx, id+1)
-	require.Equal(t, eventstore.PositionAhead, code(err))
+	require.Equal(t, domain.PositionAhead, code(err))
 	_, err = b.MomentOf(ctx, time.Now().Add(time.Minute))
-	require.Equal(t, eventstore.PositionAhead, code(err))
+	require.Equal(t, domain.PositionAhead, code(err))
 	open, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
 	_, err = open.Exec(ctx, `select leat.publish('q', '3')`)
 	require.NoError(t, err)
 	b.publish("q", numbered(1)...)
 	_, err = b.MomentAt(ctx, id+2)
-	require.Equal(t, eventstore.Busy, code(err), "not settled")
+	require.Equal(t, domain.Busy, code(err), "not settled")
 	require.NoError(t, open.Rollback(ctx))
 	_, err = b.MomentAt(ctx, id+2)
 	require.NoError(t, err)
@@ -225,18 +226,18 @@ func TestAsOfAtTheEdges(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, channels)
 	_, _, err = b.Messages(ctx, "q", queries.MessagesFilter{AsOf: &first})
-	require.Equal(t, eventstore.ChannelNotFound, code(err))
+	require.Equal(t, domain.ChannelNotFound, code(err))
 	_, _, err = b.Circuits(ctx, queries.CircuitsFilter{Channel: "q", AsOf: &first})
-	require.Equal(t, eventstore.ChannelNotFound, code(err))
+	require.Equal(t, domain.ChannelNotFound, code(err))
 	_, err = b.MessageAsOf(ctx, published[0], first)
-	require.Equal(t, eventstore.MessageNotFound, code(err))
+	require.Equal(t, domain.MessageNotFound, code(err))
 
 	then, err := b.MomentAt(ctx, id)
 	require.NoError(t, err)
 	_, err = b.ChannelAsOf(ctx, "s", then)
-	require.Equal(t, eventstore.InvalidField, code(err))
+	require.Equal(t, domain.InvalidField, code(err))
 	_, _, err = b.Messages(ctx, "s", queries.MessagesFilter{AsOf: &then})
-	require.Equal(t, eventstore.ChannelNotFound, code(err))
+	require.Equal(t, domain.ChannelNotFound, code(err))
 
 	// The message was delayed at this position. It is ready later, although no event was
 	// appended.
@@ -270,7 +271,7 @@ func TestAsOfInPages(t *testing.T) {
 	b.ack("q", b.poll("q", 900))
 	b.poll("q", 2)
 	b.publish("q", numbered(5)...)
-	pages := func(m *queries.Moment) (all [][]eventstore.MessageID) {
+	pages := func(m *queries.Moment) (all [][]domain.MessageID) {
 		for _, f := range []queries.MessagesFilter{{Limit: 700}, {Limit: 2, State: queries.Dead}, {Limit: 1, RoutingKey: new("rare")}} {
 			f.AsOf = m
 			for more := true; more; more = f.Cursor != "" {
@@ -324,20 +325,20 @@ func TestAsOfWhereTheLogIsGone_Long(t *testing.T) {
 	exec(`insert into leat.events (kind, channel_id, payload) select 'message.published', 1000, 'x' from generate_series(1, 2048)`)
 	exec(`select leat_core.make_partitions(1024), leat_core.close_partitions()`)
 	b.declare("young", commands.ChannelSpec{})
-	then := eventstore.Position(b.publish("young", numbered(1)...)[0])
+	then := domain.Position(b.publish("young", numbered(1)...)[0])
 	b.publish("young", numbered(1)...)
 	exec(`select leat_core.checkpoint(0)`)
-	last := eventstore.Position(b.publish("q", numbered(1)...)[0])
+	last := domain.Position(b.publish("q", numbered(1)...)[0])
 	begin, err := (&eventstore.Retention{Store: eventstore.New(b.pool), Age: time.Nanosecond}).Drop(ctx)
 	require.NoError(t, err)
-	require.Greater(t, begin, eventstore.Position(1024))
+	require.Greater(t, begin, domain.Position(1024))
 
 	_, err = b.MomentAt(ctx, 1000)
-	require.Equal(t, eventstore.EventsGone, code(err))
+	require.Equal(t, domain.EventsGone, code(err))
 	_, err = b.MomentOf(ctx, time.Now().Add(-time.Hour))
-	require.Equal(t, eventstore.EventsGone, code(err))
+	require.Equal(t, domain.EventsGone, code(err))
 	_, _, err = b.Circuits(ctx, queries.CircuitsFilter{AsOf: &queries.Moment{}})
-	require.Equal(t, eventstore.EventsGone, code(err), "a moment that was found before the drop")
+	require.Equal(t, domain.EventsGone, code(err), "a moment that was found before the drop")
 
 	early, err := b.MomentAt(ctx, then)
 	require.NoError(t, err)
@@ -345,11 +346,11 @@ func TestAsOfWhereTheLogIsGone_Long(t *testing.T) {
 	require.NoError(t, err)
 	exec(`select leat_core.drop_snapshots(0)`)
 	_, err = b.ChannelAsOf(ctx, "q", early)
-	require.Equal(t, eventstore.EventsGone, code(err))
+	require.Equal(t, domain.EventsGone, code(err))
 	_, _, err = b.Messages(ctx, "q", queries.MessagesFilter{AsOf: &early})
-	require.Equal(t, eventstore.EventsGone, code(err))
+	require.Equal(t, domain.EventsGone, code(err))
 	_, err = b.ChannelsAsOf(ctx, early)
-	require.Equal(t, eventstore.EventsGone, code(err))
+	require.Equal(t, domain.EventsGone, code(err))
 	young, err := b.ChannelAsOf(ctx, "young", early)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, young.Ready)
@@ -361,20 +362,20 @@ func TestAsOfWhereTheLogIsGone_Long(t *testing.T) {
 	require.Len(t, channels, 2)
 	require.EqualValues(t, 1, channels[0].Ready)
 	_, err = b.ChannelAsOf(ctx, "gone", late)
-	require.Equal(t, eventstore.ChannelNotFound, code(err))
+	require.Equal(t, domain.ChannelNotFound, code(err))
 
 	// The event with the original settings has left the log, and the channel has other
 	// settings now.
 	_, err = b.broker.AlterChannel(ctx, "test", "q", commands.PolicyPatch{Lease: new(time.Minute)})
 	require.NoError(t, err)
-	var altered eventstore.Position
+	var altered domain.Position
 	require.NoError(t, b.pool.QueryRow(ctx, `select max(position) from leat.events where kind = 'channel.altered'`).Scan(&altered))
 	_, err = b.ChannelsAsOf(ctx, late)
-	require.Equal(t, eventstore.EventsGone, code(err))
+	require.Equal(t, domain.EventsGone, code(err))
 	_, err = b.ChannelAsOf(ctx, "q", late)
-	var refused *eventstore.Error
+	var refused *domain.Error
 	require.ErrorAs(t, err, &refused)
-	require.Equal(t, []any{eventstore.EventsGone, altered}, []any{refused.Code, refused.First})
+	require.Equal(t, []any{domain.EventsGone, altered}, []any{refused.Code, refused.First})
 	_, _, err = b.Messages(ctx, "q", queries.MessagesFilter{AsOf: &late})
 	require.NoError(t, err)
 	_, err = b.ChannelAsOf(ctx, "young", late)
@@ -401,5 +402,5 @@ func TestAsOfWhereTheLogIsGone_Long(t *testing.T) {
 		return err == nil && waits
 	}, time.Minute, 10*time.Millisecond)
 	require.NoError(t, tx.Commit(ctx))
-	require.Equal(t, eventstore.EventsGone, code(<-done))
+	require.Equal(t, domain.EventsGone, code(<-done))
 }

@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/forwarding"
 	"leat/queries/internal/stmt"
 )
@@ -15,11 +15,11 @@ import (
 type Backlog struct {
 	Queue                          string
 	Ready, Delayed, InFlight, Dead int64
-	NewDead                        int64                // dead letters that died recently
-	Oldest                         eventstore.MessageID // the message that has waited longest; 0 if none waits
-	Wait                           time.Duration        // how long Oldest has waited since it was published or became due
-	Consumers                      int64                // consumers connected to any broker
-	Idle                           *time.Duration       // time since a consumer last received or settled a message; nil if never, or if no message waits
+	NewDead                        int64            // dead letters that died recently
+	Oldest                         domain.MessageID // the message that has waited longest; 0 if none waits
+	Wait                           time.Duration    // how long Oldest has waited since it was published or became due
+	Consumers                      int64            // consumers connected to any broker
+	Idle                           *time.Duration   // time since a consumer last received or settled a message; nil if never, or if no message waits
 	Paused                         bool
 	Full                           *float64 // share of the limit that is used; nil: there is no limit
 	OpenCircuits                   int64
@@ -34,7 +34,7 @@ type Backlog struct {
 
 	// Unless AlertOldest is 0, these replace Oldest and Wait for the alerts. There, a recovered dead letter waits since its recovery,
 	// and all messages of a delay queue wait if it has an expectedWait.
-	AlertOldest eventstore.MessageID
+	AlertOldest domain.MessageID
 	AlertWait   time.Duration
 }
 

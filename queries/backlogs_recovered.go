@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/forwarding"
 	"leat/queries/internal/history"
 	"leat/queries/internal/stmt"
@@ -74,7 +74,7 @@ func restartRecoveredWaits(ctx context.Context, tx pgx.Tx, backlogs []Backlog) e
 	}
 	type queue struct {
 		Index int
-		ID    eventstore.ChannelID
+		ID    domain.ChannelID
 	}
 	queues, err := stmt.WithGenericPlan(ctx, tx, pgx.RowToStructByPos[queue], recoveringQueuesSQL, indexes, names, waits)
 	if err != nil || len(queues) == 0 {
@@ -106,8 +106,8 @@ from (
 having count(*) <= $2`
 
 type waitingMessages struct {
-	Ready    []eventstore.MessageID // those without a due time, in ascending order
-	FirstDue []int64                // as longestWaitingSQL takes it
+	Ready    []domain.MessageID // those without a due time, in ascending order
+	FirstDue []int64            // as longestWaitingSQL takes it
 }
 
 const longestWaitSQL = `-- queries.longestWait
@@ -116,13 +116,13 @@ from (select nullif($1::bigint, 0), $2::bigint[]) f (ready, due)
 cross join lateral (` + longestWaitingSQL + `) o`
 
 type messageWait struct {
-	ID   eventstore.MessageID
+	ID   domain.MessageID
 	Wait time.Duration
 }
 
 // restartRecoveredWait takes the longest wait among the recovered messages at the front of a queue, the first one behind them, and the
 // one that was due first.
-func restartRecoveredWait(ctx context.Context, tx pgx.Tx, queue eventstore.ChannelID, b *Backlog) error {
+func restartRecoveredWait(ctx context.Context, tx pgx.Tx, queue domain.ChannelID, b *Backlog) error {
 	known, err := history.Recoveries(ctx, tx, queue, cmp.Or(b.AlertOldest, b.Oldest))
 	if err != nil || len(known) == 0 {
 		return err
@@ -147,8 +147,8 @@ func restartRecoveredWait(ctx context.Context, tx pgx.Tx, queue eventstore.Chann
 
 // recoveredFront returns the waits of the ready messages up to next, which is the first without a known recovery, or 0.
 func recoveredFront(
-	ctx context.Context, tx pgx.Tx, queue eventstore.ChannelID, ready []eventstore.MessageID, known []history.Recovery,
-) (waits []messageWait, next eventstore.MessageID, err error) {
+	ctx context.Context, tx pgx.Tx, queue domain.ChannelID, ready []domain.MessageID, known []history.Recovery,
+) (waits []messageWait, next domain.MessageID, err error) {
 	ages := recoveryAges{}
 	ages.add(ready, known)
 	lookups := 1 // the one that has found known
@@ -171,9 +171,9 @@ func recoveredFront(
 }
 
 // recoveryAges has the time since the last recovery of each message.
-type recoveryAges map[eventstore.MessageID]time.Duration
+type recoveryAges map[domain.MessageID]time.Duration
 
-func (ages recoveryAges) add(ready []eventstore.MessageID, recoveries []history.Recovery) {
+func (ages recoveryAges) add(ready []domain.MessageID, recoveries []history.Recovery) {
 	for _, r := range recoveries {
 		for _, span := range r.Ranges {
 			first, _ := slices.BinarySearch(ready, span[0])

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -46,7 +46,7 @@ func TestG6FamilyByTheBroker(t *testing.T) {
 `, drawn(b.lineage(lost)), "died in the same batch")
 
 	dead := family.Members[1].ID
-	_, err := b.broker.Recover(t.Context(), commands.RecoverRequest{DeadLetters: commands.DeadLetters{Queue: "a", IDs: []eventstore.MessageID{dead}}})
+	_, err := b.broker.Recover(t.Context(), commands.RecoverRequest{DeadLetters: commands.DeadLetters{Queue: "a", IDs: []domain.MessageID{dead}}})
 	require.NoError(t, err)
 	b.ack("a", b.poll("a", 1))
 	family = b.lineage(family.Members[2].ID)
@@ -59,7 +59,7 @@ func TestG6FamilyByTheBroker(t *testing.T) {
 		require.Equal(t, kindsOf(m.Events), kindsOf(b.history(m.ID)))
 	}
 
-	_, err = b.broker.Recover(t.Context(), commands.RecoverRequest{DeadLetters: commands.DeadLetters{Queue: "a", IDs: []eventstore.MessageID{lost}}, To: "c"})
+	_, err = b.broker.Recover(t.Context(), commands.RecoverRequest{DeadLetters: commands.DeadLetters{Queue: "a", IDs: []domain.MessageID{lost}}, To: "c"})
 	require.NoError(t, err)
 	require.Equal(t, ` a/ redriven: published delivered dead_lettered routed routed redriven
   dead_letter graves/ ready: copied

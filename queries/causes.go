@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 	"leat/queries/internal/trace"
@@ -22,7 +22,7 @@ const (
 
 // Runaway is the end of a chain of messages, each caused by the one before, that grows too fast.
 type Runaway struct {
-	Last     eventstore.MessageID
+	Last     domain.MessageID
 	Steps    int           // number of steps examined
 	Took     time.Duration // time that the examined part of the chain took
 	Channels []string      // names of the channels that the chain passed through
@@ -41,7 +41,7 @@ limit 100`
 // of channels, it starts from the latest message in one that was caused by a message in the other, if that is at most
 // ten minutes old.
 func (q *Queries) Runaway(ctx context.Context) (chain *Runaway, err error) {
-	latest, err := stmt.WithPlanSettings(ctx, q.pool, pgx.RowTo[eventstore.MessageID], latestCausedMessagesSQL)
+	latest, err := stmt.WithPlanSettings(ctx, q.pool, pgx.RowTo[domain.MessageID], latestCausedMessagesSQL)
 	for ; len(latest) > 0 && chain == nil && err == nil; latest = latest[1:] {
 		chain, err = q.detectRunawayChain(ctx, latest[0])
 	}
@@ -50,7 +50,7 @@ func (q *Queries) Runaway(ctx context.Context) (chain *Runaway, err error) {
 
 // detectRunawayChain checks whether a message ends a runaway chain of messages causing further messages. It walks backwards,
 // following each message's most recent cause.
-func (q *Queries) detectRunawayChain(ctx context.Context, id eventstore.MessageID) (*Runaway, error) {
+func (q *Queries) detectRunawayChain(ctx context.Context, id domain.MessageID) (*Runaway, error) {
 	chain := &Runaway{Last: id}
 	for end := (time.Time{}); ; chain.Steps++ {
 		path, err := q.db.View().Ancestry(ctx, id, trace.MaxAncestors)
@@ -80,9 +80,9 @@ func (q *Queries) detectRunawayChain(ctx context.Context, id eventstore.MessageI
 
 // ObservedFlowsFilter selects flows between channels.
 type ObservedFlowsFilter struct {
-	Channel  string                 // only flows from or to this channel; "" selects all
-	Channels []eventstore.ChannelID // only flows within these channels; nil selects all
-	Since    time.Time              // counts from the beginning of this day in UTC; zero is 7 days ago
+	Channel  string             // only flows from or to this channel; "" selects all
+	Channels []domain.ChannelID // only flows within these channels; nil selects all
+	Since    time.Time          // counts from the beginning of this day in UTC; zero is 7 days ago
 }
 
 // ObservedFlow counts the messages of Target that have a cause in Source.
@@ -91,7 +91,7 @@ type ObservedFlow struct {
 	Target        string
 	Messages      int64
 	LastAt        time.Time
-	LastMessageID eventstore.MessageID
+	LastMessageID domain.MessageID
 }
 
 const observedFlowsSQL = `-- queries.ObservedFlows

@@ -6,13 +6,13 @@ import (
 	"encoding/json"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
 // Channel is a declared channel with its policy.
 type Channel struct {
-	ID   eventstore.ChannelID
+	ID   domain.ChannelID
 	Name string
 	Kind string // queue, stream or exchange
 	Mode string // of a queue: standard or fifo
@@ -57,7 +57,7 @@ type Channel struct {
 	ExpectedWait        time.Duration // how long messages may wait, with or without a consumer, before an alert fires; 0s: the usual thresholds
 
 	DeclaredAt time.Time
-	Epoch      eventstore.Position
+	Epoch      domain.Position
 	AMQP       json.RawMessage // how an AMQP client declared the channel; nil: none did
 }
 

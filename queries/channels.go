@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
@@ -35,11 +36,11 @@ type ChannelStatus struct {
 
 // StreamStatus describes the messages of a stream.
 type StreamStatus struct {
-	First  eventstore.Offset // first offset in the stream
-	End    eventstore.Offset // offset of the next message that will be published
-	Bytes  int64             // size of the payloads in the stream
-	Points int64             // replication points
-	Closed bool              // the stream takes no more messages
+	First  domain.Offset // first offset in the stream
+	End    domain.Offset // offset of the next message that will be published
+	Bytes  int64         // size of the payloads in the stream
+	Points int64         // replication points
+	Closed bool          // the stream takes no more messages
 
 	TrimmedUntil *time.Time // no trimmed message is newer; nil if there is none. Only Channel sets it
 }
@@ -54,12 +55,12 @@ var channelSorts = []string{
 
 // ChannelsFilter selects channels.
 type ChannelsFilter struct {
-	Channels []eventstore.ChannelID // nil selects all
-	Search   string                 // part of the name, in any case; "" selects all
-	Kind     string                 // queue, stream or exchange; "" selects all
-	Sort     string                 // name (default), dead, ready or oldest
-	Cursor   string                 // from an earlier page
-	Limit    int                    // up to MaxLimit; 0: no limit
+	Channels []domain.ChannelID // nil selects all
+	Search   string             // part of the name, in any case; "" selects all
+	Kind     string             // queue, stream or exchange; "" selects all
+	Sort     string             // name (default), dead, ready or oldest
+	Cursor   string             // from an earlier page
+	Limit    int                // up to MaxLimit; 0: no limit
 }
 
 // ChannelPage is a page of channels.
@@ -295,13 +296,13 @@ where c.name = $1
   and c.deleted_at is null`
 
 // channelID returns the id of a channel.
-func channelID(ctx context.Context, tx stmt.Querier, name string) (eventstore.ChannelID, error) {
+func channelID(ctx context.Context, tx stmt.Querier, name string) (domain.ChannelID, error) {
 	c, err := findChannel(ctx, tx, name)
 	return c.ID, err
 }
 
 // queueID returns the id of a queue.
-func queueID(ctx context.Context, tx stmt.Querier, name string) (eventstore.ChannelID, error) {
+func queueID(ctx context.Context, tx stmt.Querier, name string) (domain.ChannelID, error) {
 	c, err := findChannel(ctx, tx, name)
 	switch {
 	case err != nil:
@@ -314,7 +315,7 @@ func queueID(ctx context.Context, tx stmt.Querier, name string) (eventstore.Chan
 
 // channelRef is the id and the kind of a channel.
 type channelRef struct {
-	ID   eventstore.ChannelID
+	ID   domain.ChannelID
 	Kind string
 }
 

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
@@ -24,17 +24,17 @@ var circuitStates = []string{CircuitOpen, CircuitHalfOpen, CircuitClosing}
 
 // Circuit is the circuit of a routing key in a FIFO queue. It is not closed.
 type Circuit struct {
-	ChannelID  eventstore.ChannelID
+	ChannelID  domain.ChannelID
 	Channel    string
 	RoutingKey string
 	State      string
-	MessageID  eventstore.MessageID // half-open: the probe; otherwise the message that opened the circuit, 0 if it was opened by hand
-	Reason     string               // why this message died, or "by hand"
+	MessageID  domain.MessageID // half-open: the probe; otherwise the message that opened the circuit, 0 if it was opened by hand
+	Reason     string           // why this message died, or "by hand"
 	OpenedAt   time.Time
 	ChangedAt  time.Time
-	ProbeAt    *time.Time             // open: when the next probe is delivered; nil: never
-	Admitted   []eventstore.MessageID // messages that the circuit lets through
-	Dead       *int64                 // the key's dead letters; nil in a point-in-time query, or while the views are rebuilt
+	ProbeAt    *time.Time         // open: when the next probe is delivered; nil: never
+	Admitted   []domain.MessageID // messages that the circuit lets through
+	Dead       *int64             // the key's dead letters; nil in a point-in-time query, or while the views are rebuilt
 
 	Counts *CircuitCounts `db:"-"` // nil if Dead is
 }
@@ -161,7 +161,7 @@ func (q *Queries) fillDeadLetterCounts(ctx context.Context, page []Circuit) erro
 		}
 		return err
 	})
-	if errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
+	if errors.Is(err, &domain.Error{Code: domain.ViewsRebuilding}) {
 		return nil
 	}
 	return err
@@ -198,7 +198,7 @@ func fillDeadKinds(ctx context.Context, tx stmt.Querier, queue string, messages 
 		keys []string
 		ids  []int64
 	)
-	dead := map[eventstore.MessageID]*Message{}
+	dead := map[domain.MessageID]*Message{}
 	for _, m := range messages {
 		if m.State == Dead {
 			keys = append(keys, m.RoutingKey)
@@ -210,7 +210,7 @@ func fillDeadKinds(ctx context.Context, tx stmt.Querier, queue string, messages 
 		return nil
 	}
 	type deadKind struct {
-		ID   eventstore.MessageID
+		ID   domain.MessageID
 		Kind string
 	}
 	kinds, err := stmt.Collect(ctx, tx, pgx.RowToStructByPos[deadKind], deadKindsSQL, queue, keys, ids)

@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/fuzztest"
 	"leat/queries"
 )
@@ -21,7 +21,7 @@ func FuzzCursor(f *testing.F) {
 	f.Fuzz(fuzztest.Mutating(func(t *testing.T, text string) {
 		canonical, err := queries.Cursor(text)
 		if err != nil {
-			require.Equal(t, eventstore.InvalidField, code(err))
+			require.Equal(t, domain.InvalidField, code(err))
 			return
 		}
 		require.Equal(t, text, canonical)

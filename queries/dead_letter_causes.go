@@ -8,7 +8,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // A group's text has a * for each value in its reasons. Some of these values identify a message, like an order number, and
@@ -23,7 +23,7 @@ type exactReason struct {
 	Messages    int64
 	FirstAt     time.Time
 	LastAt      time.Time
-	LastMessage eventstore.MessageID
+	LastMessage domain.MessageID
 
 	values []string // what the detail has in place of each * of the group's text
 }

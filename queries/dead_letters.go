@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/priority"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
@@ -51,7 +51,7 @@ type DeadLetterGroup struct {
 	Messages    int64
 	FirstAt     time.Time // when the first message was dead-lettered
 	LastAt      time.Time // when the last message was dead-lettered
-	LastMessage eventstore.MessageID
+	LastMessage domain.MessageID
 	PartOf      string // with ByCause: the Detail of the group that was divided, or ""
 }
 
@@ -65,12 +65,12 @@ type DeadLetterGroups struct {
 // DeadLetterGroupsFilter selects dead letters to count. AsOf, Cursor and Payload are not used.
 type DeadLetterGroupsFilter struct {
 	DeadLettersFilter
-	Queue    string                 // "" selects all of Channels
-	Channels []eventstore.ChannelID // nil selects all
-	ByKey    bool                   // whether to divide the groups by routing key
-	ByClass  bool                   // whether to join the groups of an error class, whatever their Detail
-	ByCause  bool                   // whether to divide the groups by the values that repeat in their details, such as status codes
-	Like     *string                // only the groups that a dead letter with this exact detail belongs to; nil selects all
+	Queue    string             // "" selects all of Channels
+	Channels []domain.ChannelID // nil selects all
+	ByKey    bool               // whether to divide the groups by routing key
+	ByClass  bool               // whether to join the groups of an error class, whatever their Detail
+	ByCause  bool               // whether to divide the groups by the values that repeat in their details, such as status codes
+	Like     *string            // only the groups that a dead letter with this exact detail belongs to; nil selects all
 }
 
 // preferBitmapScanSQL makes the planner use a bitmap scan for grouping dead letters. It reads their rows in physical order,

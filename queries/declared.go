@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries/internal/stmt"
 )
@@ -39,7 +39,7 @@ type DeclaredRelay struct {
 
 // Configuration is the configuration that was applied last.
 type Configuration struct {
-	Position eventstore.Position // position of the config.applied event
+	Position domain.Position // position of the config.applied event
 	At       time.Time
 	Actor    string
 	Data     json.RawMessage // the data that was passed to NoteConfiguration

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/priority"
 	"leat/queries/internal/history"
 	"leat/queries/internal/revisions"
@@ -36,7 +37,7 @@ func (q *Queries) DeclaredAsOf(ctx context.Context, m Moment) (d Declared, err e
 }
 
 // foldArchived computes the configuration from the archive. It returns the database's refusal if the position is not there.
-func (q *Queries) foldArchived(ctx context.Context, p eventstore.Position, refusal error) (Declared, error) {
+func (q *Queries) foldArchived(ctx context.Context, p domain.Position, refusal error) (Declared, error) {
 	if archived, err := q.log.IsArchived(ctx, p); err != nil || !archived {
 		return Declared{}, cmp.Or(err, refusal)
 	}
@@ -48,7 +49,7 @@ func (q *Queries) foldArchived(ctx context.Context, p eventstore.Position, refus
 }
 
 // foldDeclared computes the configuration from archived events or, if they are nil, from the log.
-func (q *Queries) foldDeclared(ctx context.Context, p eventstore.Position, archived []string) (d Declared, err error) {
+func (q *Queries) foldDeclared(ctx context.Context, p domain.Position, archived []string) (d Declared, err error) {
 	ctx = priority.With(ctx, priority.Scan)
 	err = pgx.BeginTxFunc(ctx, q.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
 		ctx, cancel := context.WithTimeout(ctx, asOfTimeout)
@@ -87,7 +88,7 @@ var catalogTablePattern = regexp.MustCompile(`\bfrom leat\.(channels|links|relay
 // DeclaredIn use the same SQL for the present and the past.
 type catalogAsOfTx struct {
 	pgx.Tx
-	position eventstore.Position
+	position domain.Position
 	archived []string // see revisions.FoldInput; nil if the log has the position
 }
 

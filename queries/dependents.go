@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/stmt"
 )
 
@@ -43,7 +43,7 @@ where c.id = $1
 order by 1, 2, 3`
 
 // Dependents lists what the deletion of a channel affects, apart from its messages and clients.
-func (q *Queries) Dependents(ctx context.Context, channel eventstore.ChannelID) ([]Dependent, error) {
+func (q *Queries) Dependents(ctx context.Context, channel domain.ChannelID) ([]Dependent, error) {
 	dependents, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[Dependent], dependentsSQL, channel)
 	return dependents, stmt.Wrap(err, "list what depends on channel %d", channel)
 }
@@ -53,7 +53,7 @@ select exists (select from leat.channels c, leat_core.deletion_refusal(c, $2) r 
 
 // DeletionNeedsForce reports whether a channel that holds so many messages can be deleted only with force. It applies
 // the rule of the deletion itself, but takes no locks.
-func (q *Queries) DeletionNeedsForce(ctx context.Context, channel eventstore.ChannelID, messages int64) (needed bool, err error) {
+func (q *Queries) DeletionNeedsForce(ctx context.Context, channel domain.ChannelID, messages int64) (needed bool, err error) {
 	err = q.pool.QueryRow(ctx, deletionNeedsForceSQL, channel, messages).Scan(&needed)
 	return needed, stmt.Wrap(err, "check the deletion of channel %d", channel)
 }

@@ -1,5 +1,5 @@
 // Package queries answers questions about channels, messages and the log. It only reads, and never waits for new events.
-// If the caller can react to an error, it is an *eventstore.Error.
+// If the caller can react to an error, it is an *domain.Error.
 //
 // docs/operations/postgresql.md says which queries a standby serves, and when the primary takes over.
 //

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -48,9 +49,9 @@ func TestGapInLog_Long(t *testing.T) {
 			q := queries.New(pool)
 			gone := func(err error) {
 				t.Helper()
-				var e *eventstore.Error
+				var e *domain.Error
 				require.ErrorAs(t, err, &e)
-				require.Equal(t, eventstore.EventsGone, e.Code)
+				require.Equal(t, domain.EventsGone, e.Code)
 				require.EqualValues(t, 2049, e.First)
 				require.ErrorContains(t, err, "1025 to 2048")
 			}
@@ -71,11 +72,11 @@ func TestGapInLog_Long(t *testing.T) {
 			gone(events(queries.EventsFilter{}))
 			gone(events(queries.EventsFilter{Backwards: true}))
 			gone(events(queries.EventsFilter{From: 1030, To: 1040}))
-			gone(events(queries.EventsFilter{MessageID: eventstore.MessageID(lost)}))
+			gone(events(queries.EventsFilter{MessageID: domain.MessageID(lost)}))
 			require.NoError(t, events(queries.EventsFilter{To: 1024}))
 			require.NoError(t, events(queries.EventsFilter{From: 2049}))
 			history := func(id int64) error {
-				_, _, err := q.History(t.Context(), eventstore.MessageID(id), queries.HistoryFilter{})
+				_, _, err := q.History(t.Context(), domain.MessageID(id), queries.HistoryFilter{})
 				return err
 			}
 			gone(history(lost))
@@ -85,7 +86,7 @@ func TestGapInLog_Long(t *testing.T) {
 			require.NoError(t, history(behind))
 
 			asOf := func(p int64, queue string) error {
-				m, err := q.MomentAt(t.Context(), eventstore.Position(p))
+				m, err := q.MomentAt(t.Context(), domain.Position(p))
 				if err == nil {
 					_, err = q.ChannelAsOf(t.Context(), queue, m)
 				}
@@ -93,14 +94,14 @@ func TestGapInLog_Long(t *testing.T) {
 			}
 			require.NoError(t, asOf(before, "q"))
 			gone(asOf(1500, "q"))
-			require.ErrorIs(t, asOf(behind, "q"), &eventstore.Error{Code: eventstore.EventsGone})
+			require.ErrorIs(t, asOf(behind, "q"), &domain.Error{Code: domain.EventsGone})
 
 			// Verification reports the part that it cannot compare, and the broker
 			// continues.
 			require.EqualValues(t, 1, number(t, pool, `select count(*) from leat_core.verify_views() where log ->> 'goneFrom' = '1025' and log ->> 'goneTo' = '2048'`))
 			require.EqualValues(t, 2, number(t, pool, `select count(*) from leat.poll('q', 10) p where p.payload in ('waits', 'behind')`))
 			_, err := pool.Exec(t.Context(), `select leat_core.plan_republish('q', 'r', null, null, null, null, null, null, null, 0, 'test')`)
-			require.ErrorIs(t, eventstore.FromPg(err), &eventstore.Error{Code: eventstore.EventsGone})
+			require.ErrorIs(t, eventstore.FromPg(err), &domain.Error{Code: domain.EventsGone})
 			do(`select leat_core.plan_republish('q', 'r', 2049, null, null, null, null, null, null, 0, 'test')`)
 		})
 	}
@@ -121,7 +122,7 @@ func TestGapWhereItIsWritten(t *testing.T) {
 	require.NoError(t, do(`select leat.publish('q', 'lost')`))
 	require.NoError(t, do(`drop table leat.events_1`))
 	refused := do(`select leat.publish('q', 'next')`)
-	require.ErrorIs(t, refused, &eventstore.Error{Code: eventstore.Busy})
+	require.ErrorIs(t, refused, &domain.Error{Code: domain.Busy})
 	require.ErrorContains(t, refused, "no partition")
 
 	require.NoError(t, store.MakePartitions(t.Context()))
@@ -156,17 +157,17 @@ func TestGapInStream(t *testing.T) {
 		require.NoError(t, store.TrimGaps(t.Context()))
 	}
 	q := queries.New(pool)
-	for offset := range eventstore.Offset(2) {
-		_, err := q.StreamMessages(t.Context(), "s", queries.StreamFilter{Start: eventstore.Start{Kind: eventstore.StartOffset, Offset: offset}})
-		var gone *eventstore.Error
+	for offset := range domain.Offset(2) {
+		_, err := q.StreamMessages(t.Context(), "s", queries.StreamFilter{Start: domain.Start{Kind: domain.StartOffset, Offset: offset}})
+		var gone *domain.Error
 		require.ErrorAs(t, err, &gone)
-		require.Equal(t, eventstore.OffsetGone, gone.Code)
+		require.Equal(t, domain.OffsetGone, gone.Code)
 		require.EqualValues(t, 2, gone.Resume.Offset)
 	}
-	page, err := q.StreamMessages(t.Context(), "s", queries.StreamFilter{Start: eventstore.Start{Kind: eventstore.StartEarliest}})
+	page, err := q.StreamMessages(t.Context(), "s", queries.StreamFilter{Start: domain.Start{Kind: domain.StartEarliest}})
 	require.NoError(t, err)
 	require.Len(t, page.Messages, 1)
-	page, err = q.StreamMessages(t.Context(), "other", queries.StreamFilter{Start: eventstore.Start{Kind: eventstore.StartEarliest}})
+	page, err = q.StreamMessages(t.Context(), "other", queries.StreamFilter{Start: domain.Start{Kind: domain.StartEarliest}})
 	require.NoError(t, err)
 	require.Len(t, page.Messages, 1)
 	require.Zero(t, number(t, pool, `select count(*) from leat_core.verify_streams()`))

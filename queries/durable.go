@@ -8,35 +8,36 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
 
 // DurableStream is a stream as clients of Durable Streams see it.
 type DurableStream struct {
-	ID eventstore.ChannelID
+	ID domain.ChannelID
 	eventstore.DurableStream
 	DeleteAfter time.Duration // the stream is deleted after this time without use; 0: never
 	Closed      bool
-	First       eventstore.Offset // first offset in the stream
-	End         eventstore.Offset // offset of the next message
+	First       domain.Offset // first offset in the stream
+	End         domain.Offset // offset of the next message
 	// Epochs lists the stream's epochs (a database restore starts a new one), oldest first. Began has the offset at
 	// which each begins.
-	Epochs []eventstore.Position
-	Began  []eventstore.Offset
+	Epochs []domain.Position
+	Began  []domain.Offset
 }
 
 // Epoch returns the current epoch.
-func (s *DurableStream) Epoch() eventstore.Position { return s.Epochs[len(s.Epochs)-1] }
+func (s *DurableStream) Epoch() domain.Position { return s.Epochs[len(s.Epochs)-1] }
 
 // Place returns the stream position of an offset, using the epoch in which the stream first reached it. So each offset
 // has exactly one position, and later ones sort higher.
-func (s *DurableStream) Place(offset eventstore.Offset) eventstore.StreamPosition {
+func (s *DurableStream) Place(offset domain.Offset) domain.StreamPosition {
 	i := len(s.Epochs) - 1
 	for i > 0 && s.Began[i] >= offset {
 		i--
 	}
-	return eventstore.StreamPosition{Epoch: s.Epochs[i], Offset: offset}
+	return domain.StreamPosition{Epoch: s.Epochs[i], Offset: offset}
 }
 
 // durableStreamSQL reads a stream's settings, offset range and epochs. A forked stream takes all its epochs from
@@ -92,7 +93,7 @@ func (q *Queries) DurableStream(ctx context.Context, name string) (s DurableStre
 		return s, stmt.Wrap(err, "find forks of %q", name)
 	}
 	if forked {
-		return s, eventstore.NewError(eventstore.OffsetGone, "The stream %q was deleted. It still has forks.", name)
+		return s, domain.NewError(domain.OffsetGone, "The stream %q was deleted. It still has forks.", name)
 	}
-	return s, eventstore.NewError(eventstore.ChannelNotFound, "There is no stream %.300q.", name)
+	return s, domain.NewError(domain.ChannelNotFound, "There is no stream %.300q.", name)
 }

@@ -9,17 +9,18 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
 // logged is an event that a test appends to the log.
 type logged struct {
-	position eventstore.Position // 0 means the next position
-	kind     eventstore.Kind
+	position domain.Position // 0 means the next position
+	kind     domain.Kind
 	channel  string
 	key      *string
-	ids      []eventstore.MessageID
-	origins  []eventstore.MessageID
+	ids      []domain.MessageID
+	origins  []domain.MessageID
 	ranges   string
 	headers  string
 	data     any
@@ -27,7 +28,7 @@ type logged struct {
 }
 
 // log appends an event.
-func (b bench) log(e logged) (position eventstore.Position) {
+func (b bench) log(e logged) (position domain.Position) {
 	b.t.Helper()
 	var data []byte
 	if e.data != nil {
@@ -36,7 +37,7 @@ func (b bench) log(e logged) (position eventstore.Position) {
 		require.NoError(b.t, err)
 	}
 	if e.ids == nil {
-		e.ids = []eventstore.MessageID{}
+		e.ids = []domain.MessageID{}
 	}
 	require.NoError(b.t, b.pool.QueryRow(b.t.Context(), `
 		insert into leat.events (position, kind, channel_id, routing_key, message_ids, origin_ids, message_ranges, headers, data, expires_at, actor)
@@ -50,7 +51,7 @@ func (b bench) log(e logged) (position eventstore.Position) {
 }
 
 // is appends an event about some messages.
-func (b bench) is(kind eventstore.Kind, channel string, data any, ids ...eventstore.MessageID) {
+func (b bench) is(kind domain.Kind, channel string, data any, ids ...domain.MessageID) {
 	b.t.Helper()
 	b.log(logged{kind: kind, channel: channel, data: data, ids: ids})
 }
@@ -65,7 +66,7 @@ func (b bench) draw(n int) (numbers []int64) {
 
 // original is a message that is copied.
 type original struct {
-	id, origin eventstore.MessageID // without an origin, the message itself is the original
+	id, origin domain.MessageID // without an origin, the message itself is the original
 	key        string
 }
 
@@ -73,14 +74,14 @@ type original struct {
 // copies for each target.
 func (b bench) copies(cause, source, headers string, of []original, targets ...string) (made [][]original) {
 	b.t.Helper()
-	routed := logged{position: eventstore.Position(b.draw(1)[0]), kind: eventstore.MessageRouted, channel: source}
+	routed := logged{position: domain.Position(b.draw(1)[0]), kind: eventstore.MessageRouted, channel: source}
 	for _, o := range of {
 		routed.ids = append(routed.ids, o.id)
 	}
-	var to []eventstore.Position
+	var to []domain.Position
 	for _, target := range targets {
 		numbers := b.draw(len(of) + 1)
-		copied := logged{position: eventstore.Position(numbers[len(of)]), kind: eventstore.MessageCopied, channel: target, headers: headers}
+		copied := logged{position: domain.Position(numbers[len(of)]), kind: eventstore.MessageCopied, channel: target, headers: headers}
 		data := map[string]any{"from": routed.position}
 		var list []original
 		var keys []string
@@ -90,7 +91,7 @@ func (b bench) copies(cause, source, headers string, of []original, targets ...s
 			if origin == 0 {
 				origin = o.id
 			}
-			c := original{eventstore.MessageID(numbers[i]), origin, o.key}
+			c := original{domain.MessageID(numbers[i]), origin, o.key}
 			list = append(list, c)
 			keys = append(keys, c.key)
 			copied.ids = append(copied.ids, c.id)
@@ -131,7 +132,7 @@ func drawn(l queries.Lineage) string {
 	return text.String()
 }
 
-func (b bench) lineage(id eventstore.MessageID) queries.Lineage {
+func (b bench) lineage(id domain.MessageID) queries.Lineage {
 	b.t.Helper()
 	l, err := b.Lineage(b.t.Context(), id, queries.LineageFilter{Limit: queries.MaxLimit})
 	require.NoError(b.t, err)

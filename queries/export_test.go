@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest/sqlsource"
 	"leat/queries/internal/history"
 	"leat/queries/internal/reconcile"
@@ -16,7 +16,7 @@ import (
 )
 
 // Death returns the position at which a message was dead-lettered.
-func (q *Queries) Death(ctx context.Context, id eventstore.MessageID) (eventstore.Position, error) {
+func (q *Queries) Death(ctx context.Context, id domain.MessageID) (domain.Position, error) {
 	b, err := q.db.View().RequireCreation(ctx, id)
 	if err != nil {
 		return 0, err
@@ -74,7 +74,7 @@ func Cursor(text string) (string, error) {
 }
 
 // CursorAt returns the cursor for the events after a position.
-func CursorAt(p eventstore.Position, backwards bool) string {
+func CursorAt(p domain.Position, backwards bool) string {
 	return history.CursorAt(&EventsFilter{Backwards: backwards}, p)
 }
 
@@ -82,7 +82,7 @@ func CursorAt(p eventstore.Position, backwards bool) string {
 // that queries use.
 func (q *Queries) EffectTables(ctx context.Context) (live, archived any, err error) {
 	rows, err := stmt.Collect(ctx, q.pool, pgx.RowToStructByPos[record.Transition], "select kind::text, state, attempts from leat.effects")
-	table := map[eventstore.Kind]record.Transition{}
+	table := map[domain.Kind]record.Transition{}
 	for _, row := range rows {
 		table[row.Kind] = row
 	}

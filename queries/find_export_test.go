@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -39,11 +39,11 @@ func (b bench) fanOut(queues ...string) {
 	}
 }
 
-func (b bench) channelID(name string) []eventstore.ChannelID {
+func (b bench) channelID(name string) []domain.ChannelID {
 	b.t.Helper()
-	var id eventstore.ChannelID
+	var id domain.ChannelID
 	require.NoError(b.t, b.pool.QueryRow(b.t.Context(), `select (leat_core.live_channel($1)).id`, name).Scan(&id))
-	return []eventstore.ChannelID{id}
+	return []domain.ChannelID{id}
 }
 
 func (b bench) skipPositions(n int) {
@@ -165,9 +165,9 @@ func TestPageOfCopiesFromALargeBatch_Cost(t *testing.T) {
 	b := setupOn(t, m.pool)
 	b.fanOut("billing", "shipping", "mail")
 	b.publish("shop", numbered(1000)...)
-	first := eventstore.MessageID(number(t, m.pool, `select min(message_ids[1]) from leat.events where kind = 'message.copied'`))
-	var copies []eventstore.MessageID
-	for id := range eventstore.MessageID(900) {
+	first := domain.MessageID(number(t, m.pool, `select min(message_ids[1]) from leat.events where kind = 'message.copied'`))
+	var copies []domain.MessageID
+	for id := range domain.MessageID(900) {
 		copies = append(copies, first+id)
 	}
 	few, _ := m.measure(t, func() { b.loadPage(copies[:100], 1<<24) })

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -61,7 +61,7 @@ func TestFindInPayloads(t *testing.T) {
 	published := b.publish("q", messages...)
 	found := b.find(payload("order.id", "4711"))
 	require.True(t, found.Complete)
-	var want []eventstore.MessageID
+	var want []domain.MessageID
 	for i := 5; i >= 0; i-- {
 		want = append(want, published[i])
 	}
@@ -162,7 +162,7 @@ func TestFind(t *testing.T) {
 	require.NoError(t, err)
 	only := payload("order", "4711")
 	for _, channel := range channels {
-		only.Channels = []eventstore.ChannelID{channel.ID}
+		only.Channels = []domain.ChannelID{channel.ID}
 		found := b.find(only).Messages
 		require.Len(t, found, 1)
 		require.Equal(t, channel.Name, found[0].Channel)
@@ -183,12 +183,12 @@ func TestFindInParts_Long(t *testing.T) {
 	var parts []queries.Found
 	found, err := b.Find(t.Context(), queries.FindFilter{DedupID: "first"}, func(f queries.Found) { parts = append(parts, f) })
 	require.NoError(t, err)
-	require.Equal(t, []eventstore.MessageID{first}, ids(found.Messages))
+	require.Equal(t, []domain.MessageID{first}, ids(found.Messages))
 	require.Len(t, parts, 2)
 	require.Empty(t, parts[0].Messages)
 	require.Greater(t, parts[0].Searched, found.From)
 	require.Zero(t, found.Since)
-	require.Equal(t, eventstore.Position(last), found.To)
+	require.Equal(t, domain.Position(last), found.To)
 	require.Equal(t, found.From, found.Searched)
 
 	found = b.find(queries.FindFilter{Content: queries.Content{Payload: map[string]string{"n": "2"}}, Limit: 10})
@@ -198,7 +198,7 @@ func TestFindInParts_Long(t *testing.T) {
 	next := b.find(queries.FindFilter{Content: queries.Content{Payload: map[string]string{"n": "2"}}, Limit: 10, To: found.Searched - 1})
 	require.Equal(t, found.Messages[9].ID-1, next.Messages[0].ID)
 
-	require.Empty(t, b.find(queries.FindFilter{DedupID: "first", From: eventstore.Position(first) + 1}).Messages)
+	require.Empty(t, b.find(queries.FindFilter{DedupID: "first", From: domain.Position(first) + 1}).Messages)
 	require.Empty(t, b.find(queries.FindFilter{DedupID: "first", Until: time.Now().Add(-time.Hour)}).Messages)
 	for _, f := range []queries.FindFilter{{}, {DedupID: "a\x00"}, {DedupID: "a", Limit: -1}, {DedupID: "a", From: 99999999}} {
 		_, err := b.Find(t.Context(), f, nil)

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/projections/async"
 	"leat/queries"
@@ -40,7 +41,7 @@ func (f flows) do(sql string, args ...any) {
 }
 
 // chain publishes n messages, each caused by the one before. The first has a cause unless that is 0.
-func (f flows) chain(cause eventstore.MessageID, n int) (ids []eventstore.MessageID) {
+func (f flows) chain(cause domain.MessageID, n int) (ids []domain.MessageID) {
 	f.Helper()
 	require.NoError(f, f.pool.QueryRow(f.Context(), `
 		with recursive chain (id, n) as (
@@ -54,7 +55,7 @@ func (f flows) chain(cause eventstore.MessageID, n int) (ids []eventstore.Messag
 // project runs the "causes" projection until it has caught up with the log.
 func (f flows) project() {
 	f.Helper()
-	var last eventstore.Position
+	var last domain.Position
 	require.NoError(f, f.pool.QueryRow(f.Context(), `select max(position) from leat.events`).Scan(&last))
 	ctx, cancel := context.WithCancel(f.Context())
 	ended := make(chan error)
@@ -69,7 +70,7 @@ func (f flows) project() {
 	require.NoError(f, err)
 }
 
-func (f flows) page(id eventstore.MessageID, filter queries.FlowFilter) (ids []eventstore.MessageID, flow queries.Flow) {
+func (f flows) page(id domain.MessageID, filter queries.FlowFilter) (ids []domain.MessageID, flow queries.Flow) {
 	f.Helper()
 	ctx, cancel := context.WithTimeout(f.Context(), time.Minute)
 	defer cancel()
@@ -92,7 +93,7 @@ func TestFlowInAnOldLog_Cost(t *testing.T) { // not parallel: it counts what the
 	require.True(t, flow.Truncated, "the projection has not read the closed partitions")
 	require.Equal(t, "projection", flow.Behind)
 	_, err := f.Effects(t.Context(), chain, 10)
-	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.Busy})
+	require.ErrorIs(t, err, &domain.Error{Code: domain.Busy})
 	f.project()
 
 	measure := func(rows int) [2]dbtest.Cost {
@@ -126,7 +127,7 @@ func TestFlowBehindATransaction_Long(t *testing.T) {
 	f.do(`insert into leat.events (kind) select 'log.archived' from generate_series(1, 100000)`)
 	_, flow := f.page(order, queries.FlowFilter{})
 	require.Equal(t, "transaction", flow.Behind)
-	_, err = f.Effects(t.Context(), []eventstore.MessageID{order}, 10)
+	_, err = f.Effects(t.Context(), []domain.MessageID{order}, 10)
 	require.ErrorContains(t, err, "transaction")
 }
 
@@ -146,9 +147,9 @@ func TestFlowAfterRetention_Long(t *testing.T) {
 	require.NoError(t, err)
 	require.Positive(t, dropped)
 
-	var effects []eventstore.MessageID
+	var effects []domain.MessageID
 	require.NoError(t, f.pool.QueryRow(t.Context(), `select array_agg(effect order by effect) from leat.message_causes`).Scan(&effects))
-	require.Equal(t, []eventstore.MessageID{chain[2], chain[3], sibling}, effects)
+	require.Equal(t, []domain.MessageID{chain[2], chain[3], sibling}, effects)
 	late := f.chain(chain[1], 1)[0] // a dropped message may be a cause
 	ids, flow := f.page(chain[3], queries.FlowFilter{})
 	require.Equal(t, append(effects, late), ids)
@@ -195,15 +196,15 @@ func TestFlowGoesOutward_Long(t *testing.T) {
 	f := newFlows(t)
 	job := f.chain(0, 1)[0]
 	dbtest.Age(t, f.pool, 1)
-	var siblings []eventstore.MessageID
+	var siblings []domain.MessageID
 	require.NoError(t, f.pool.QueryRow(t.Context(), `select leat.publish_batch('q', array_fill('x'::text, '{150}'), caused_by => array[$1::bigint])`, job).Scan(&siblings))
 	dbtest.Age(t, f.pool, 4)
 	invoice := f.chain(job, 1)[0]
 	booking, story := f.chain(invoice, 2), f.chain(invoice, 3)
 	mail := story[0]
-	var report eventstore.MessageID // reachable by two paths
-	require.NoError(t, f.pool.QueryRow(t.Context(), `select leat.publish('q', 'x', caused_by => $1)`, []eventstore.MessageID{siblings[0], mail}).Scan(&report))
-	direct := []eventstore.MessageID{mail, invoice, job, story[1], report, story[2]}
+	var report domain.MessageID // reachable by two paths
+	require.NoError(t, f.pool.QueryRow(t.Context(), `select leat.publish('q', 'x', caused_by => $1)`, []domain.MessageID{siblings[0], mail}).Scan(&report))
+	direct := []domain.MessageID{mail, invoice, job, story[1], report, story[2]}
 	outward := slices.Concat(direct, booking, siblings)
 	f.project()
 
@@ -236,7 +237,7 @@ func BenchmarkFlow(b *testing.B) {
 		events = 10_000_000
 	}
 	f := newFlows(b)
-	acked := func() []eventstore.MessageID {
+	acked := func() []domain.MessageID {
 		chain := f.chain(0, 20)
 		f.do(`select leat.ack('q', array(select receipt from leat.poll('q', 20)))`)
 		return chain
@@ -253,7 +254,7 @@ func BenchmarkFlow(b *testing.B) {
 	f.do(`select leat_core.close_partitions()`)
 	newest := acked()
 	f.project()
-	for name, chain := range map[string][]eventstore.MessageID{"oldest": oldest, "newest": newest} {
+	for name, chain := range map[string][]domain.MessageID{"oldest": oldest, "newest": newest} {
 		b.Run(name, func(b *testing.B) {
 			for b.Loop() {
 				ids, _ := f.page(chain[10], queries.FlowFilter{})

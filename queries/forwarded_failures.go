@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/forwarding"
 	"leat/queries/internal/stmt"
 )
@@ -34,9 +34,9 @@ cross join lateral (
 where f.messages > 0`
 
 type forwardingQueue struct {
-	ID       eventstore.ChannelID
+	ID       domain.ChannelID
 	Name     string
-	Target   eventstore.ChannelID
+	Target   domain.ChannelID
 	Key      string
 	Messages int64
 }
@@ -48,7 +48,7 @@ func (q *Queries) ForwardedFailures(ctx context.Context, recent time.Duration, q
 	if err != nil || len(list) == 0 {
 		return nil, stmt.Wrap(err, "count the failures that queues have forwarded")
 	}
-	var targets []eventstore.ChannelID
+	var targets []domain.ChannelID
 	for _, queue := range list {
 		targets = append(targets, queue.Target)
 	}

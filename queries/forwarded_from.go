@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/forwarding"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
@@ -32,7 +32,7 @@ cross join lateral (select c.id, c.name, c.dead_letter_key from leat.channels c 
 // copy has the header leat-deaths, so most queues need no search of the log.
 func fillForwardings(ctx context.Context, db stmt.Batcher, queue string, page ...*Message) error {
 	var ids []int64
-	byID := map[eventstore.MessageID]*Message{}
+	byID := map[domain.MessageID]*Message{}
 	for _, m := range page {
 		if m.ID != m.OriginID && bytes.Contains(m.Headers, []byte(`"leat-deaths"`)) {
 			ids = append(ids, int64(m.ID))
@@ -45,7 +45,7 @@ func fillForwardings(ctx context.Context, db stmt.Batcher, queue string, page ..
 	queued := record.IsQueued(page[0])
 	var copies []*Message
 	forwards, err := stmt.WithGenericPlan(ctx, db, func(row pgx.CollectableRow) (f forwarding.Forward, err error) {
-		var id eventstore.MessageID
+		var id domain.MessageID
 		var from Forwarding
 		err = row.Scan(&id, &f.To.ID, &f.From.ID, &f.Key, &from.Channel, &from.MessageID, &from.Reason, &from.Detail, &from.ErrorClass, &from.DiedAt)
 		if err != nil {

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -38,16 +39,16 @@ func TestHistory(t *testing.T) {
 	}
 
 	for name, test := range map[string]struct {
-		act   func() eventstore.MessageID
+		act   func() domain.MessageID
 		kinds string
 		state queries.State
 	}{
-		"acked": {func() eventstore.MessageID {
+		"acked": {func() domain.MessageID {
 			id := b.publish("q", numbered(1)...)[0]
 			b.ack("q", b.poll("q", 1))
 			return id
 		}, "published delivered acked", queries.Acked},
-		"discarded after retry, extension and release": {func() eventstore.MessageID {
+		"discarded after retry, extension and release": {func() domain.MessageID {
 			id := b.publish("q", numbered(1)...)[0]
 			b.nack("q", b.poll("q", 1), "retry", "")
 			r := b.poll("q", 1)
@@ -58,22 +59,22 @@ func TestHistory(t *testing.T) {
 			b.nack("q", b.poll("q", 1), "discard", "")
 			return id
 		}, "published delivered retried delivered extended released delivered discarded", queries.Discarded},
-		"purged": {func() eventstore.MessageID {
+		"purged": {func() domain.MessageID {
 			id := b.publish("q", numbered(1)...)[0]
 			_, err := b.broker.Purge(ctx, "", "q")
 			require.NoError(t, err)
 			return id
 		}, "published purged", queries.Purged},
-		"delayed": {func() eventstore.MessageID {
+		"delayed": {func() domain.MessageID {
 			return b.publish("q", commands.Message{Payload: []byte("1"), Delay: time.Hour})[0]
 		}, "published", queries.Delayed},
-		"expired": {func() eventstore.MessageID {
+		"expired": {func() domain.MessageID {
 			return b.publish("q", commands.Message{Payload: []byte("1"), TTL: time.Millisecond})[0]
 		}, "published expired", queries.Expired},
-		"expired and dead": {func() eventstore.MessageID {
+		"expired and dead": {func() domain.MessageID {
 			return b.publish("expiring", commands.Message{Payload: []byte("1"), TTL: time.Millisecond})[0]
 		}, "published expired dead_lettered", queries.Dead},
-		"lease expired": {func() eventstore.MessageID {
+		"lease expired": {func() domain.MessageID {
 			id := b.publish("q", commands.Message{Payload: []byte("1"), RoutingKey: "lease"})[0]
 			_, err := b.broker.Poll(ctx, commands.PollRequest{
 				Queue: "q", Max: 1, Lease: 100 * time.Millisecond, RoutingKeys: []string{"lease"}, Wait: time.Second,
@@ -106,7 +107,7 @@ func TestMessageInFlight(t *testing.T) {
 	b := setup(t)
 	b.declare("q", commands.ChannelSpec{})
 	id := b.publish("q", commands.Message{Payload: []byte("{ }"), RoutingKey: "k", Priority: 3, ContentType: "a/b", Headers: []byte(`{"H":1}`)})[0]
-	receipt, err := eventstore.ParseReceipt(b.poll("q", 1)[0])
+	receipt, err := domain.ParseReceipt(b.poll("q", 1)[0])
 	require.NoError(t, err)
 	m, err := b.Message(t.Context(), id)
 	require.NoError(t, err)
@@ -147,7 +148,7 @@ func TestHistoryInPages(t *testing.T) {
 
 	for _, f := range []queries.HistoryFilter{{Limit: -1}, {Limit: queries.MaxLimit + 1}, {Cursor: "x"}} {
 		_, _, err := b.History(t.Context(), id, f)
-		require.Equal(t, eventstore.InvalidField, code(err), "%+v", f)
+		require.Equal(t, domain.InvalidField, code(err), "%+v", f)
 	}
 }
 
@@ -168,7 +169,7 @@ func TestHistoryStopsAtTheEnd_Cost(t *testing.T) { // not parallel: it counts wh
 			returning channel_id
 		)
 		select distinct channel_id from others`).Scan(&channel))
-	for id, kinds := range map[eventstore.MessageID]string{
+	for id, kinds := range map[domain.MessageID]string{
 		acked: "published delivered acked", dead: "published delivered dead_lettered",
 	} {
 		require.Equal(t, kinds, kindsOf(b.history(id)))
@@ -223,13 +224,13 @@ func TestHistoryOfWhatIsLate(t *testing.T) { // not parallel: it counts what the
 		where e.position > $1 and ($1 = any (e.message_ids) or e.message_ranges @> $1)
 		order by e.position`, id)
 	require.NoError(t, err)
-	want, err := pgx.CollectRows(naive, pgx.RowTo[eventstore.Position])
+	want, err := pgx.CollectRows(naive, pgx.RowTo[domain.Position])
 	require.NoError(t, err)
 	require.Greater(t, len(want), 200)
-	require.Greater(t, want[len(want)-1], eventstore.Position(id)+5_000_000)
+	require.Greater(t, want[len(want)-1], domain.Position(id)+5_000_000)
 
 	for _, limit := range []int{7, queries.MaxLimit} {
-		var got []eventstore.Position
+		var got []domain.Position
 		for filter := (queries.HistoryFilter{Limit: limit}); ; {
 			page, next, err := b.History(t.Context(), id, filter)
 			require.NoError(t, err)
@@ -240,7 +241,7 @@ func TestHistoryOfWhatIsLate(t *testing.T) { // not parallel: it counts what the
 				break
 			}
 		}
-		require.Equal(t, append([]eventstore.Position{eventstore.Position(id)}, want...), got)
+		require.Equal(t, append([]domain.Position{domain.Position(id)}, want...), got)
 	}
 	lineage, err := b.Lineage(t.Context(), id, queries.LineageFilter{})
 	require.NoError(t, err)
@@ -296,7 +297,7 @@ func TestEvents(t *testing.T) {
 		"from and to":    {queries.EventsFilter{From: all[3].Position, To: all[5].Position}, 3},
 		"at the end":     {queries.EventsFilter{From: all[len(all)-1].Position + 1}, 0},
 		"channel":        {queries.EventsFilter{Channel: "other"}, 2},
-		"kinds":          {queries.EventsFilter{Kinds: []eventstore.Kind{eventstore.MessageAcked, eventstore.ChannelDeclared}}, 3},
+		"kinds":          {queries.EventsFilter{Kinds: []domain.Kind{eventstore.MessageAcked, eventstore.ChannelDeclared}}, 3},
 		"message":        {queries.EventsFilter{MessageID: published[4]}, 3},
 		"actor":          {queries.EventsFilter{Actor: "worker"}, 1},
 		"key":            {queries.EventsFilter{RoutingKey: new("k")}, 1},
@@ -304,9 +305,9 @@ func TestEvents(t *testing.T) {
 		"message by":     {queries.EventsFilter{MessageID: published[4], Actor: "worker", Channel: "q"}, 1},
 		"message of":     {queries.EventsFilter{MessageID: published[4], Channel: "other"}, 0},
 		"key of another": {queries.EventsFilter{MessageID: published[4], RoutingKey: new("k")}, 0},
-		"message later":  {queries.EventsFilter{MessageID: published[4], From: eventstore.Position(published[9]) + 1}, 2},
+		"message later":  {queries.EventsFilter{MessageID: published[4], From: domain.Position(published[9]) + 1}, 2},
 		"no message":     {queries.EventsFilter{MessageID: 1}, 0},
-		"all of them":    {queries.EventsFilter{Actor: "worker", Channel: "q", Kinds: []eventstore.Kind{eventstore.MessageDelivered}}, 1},
+		"all of them":    {queries.EventsFilter{Actor: "worker", Channel: "q", Kinds: []domain.Kind{eventstore.MessageDelivered}}, 1},
 		"long ago":       {queries.EventsFilter{Until: time.Unix(0, 0)}, 0},
 		"in the future":  {queries.EventsFilter{Since: time.Now().Add(time.Hour)}, 0},
 		"ever":           {queries.EventsFilter{Since: time.Unix(0, 0), Until: time.Now().Add(time.Hour)}, len(all)},
@@ -347,20 +348,20 @@ func TestEvents(t *testing.T) {
 
 // A query refuses bounds that make no sense. It also refuses cursors and start positions
 // after the end of the log, which may come from a time before a restore.
-func refusedSpans(t *testing.T, b bench, last eventstore.Position) {
+func refusedSpans(t *testing.T, b bench, last domain.Position) {
 	t.Helper()
 	now := time.Now()
 	for name, test := range map[string]struct {
 		filter queries.EventsFilter
-		want   eventstore.Code
+		want   domain.Code
 	}{
-		"from > to":              {queries.EventsFilter{From: 5, To: 4}, eventstore.InvalidField},
-		"since > until":          {queries.EventsFilter{Since: now, Until: now.Add(-time.Second)}, eventstore.InvalidField},
-		"beyond":                 {queries.EventsFilter{From: last + 2}, eventstore.PositionAhead},
-		"cursor beyond":          {queries.EventsFilter{Cursor: queries.CursorAt(last+1, false)}, eventstore.PositionAhead},
-		"back from beyond":       {queries.EventsFilter{Cursor: queries.CursorAt(last+1, true), Backwards: true}, eventstore.PositionAhead},
-		"cursor of other order":  {queries.EventsFilter{Cursor: queries.CursorAt(last, false), Backwards: true}, eventstore.InvalidField},
-		"cursor of other order2": {queries.EventsFilter{Cursor: queries.CursorAt(last, true)}, eventstore.InvalidField},
+		"from > to":              {queries.EventsFilter{From: 5, To: 4}, domain.InvalidField},
+		"since > until":          {queries.EventsFilter{Since: now, Until: now.Add(-time.Second)}, domain.InvalidField},
+		"beyond":                 {queries.EventsFilter{From: last + 2}, domain.PositionAhead},
+		"cursor beyond":          {queries.EventsFilter{Cursor: queries.CursorAt(last+1, false)}, domain.PositionAhead},
+		"back from beyond":       {queries.EventsFilter{Cursor: queries.CursorAt(last+1, true), Backwards: true}, domain.PositionAhead},
+		"cursor of other order":  {queries.EventsFilter{Cursor: queries.CursorAt(last, false), Backwards: true}, domain.InvalidField},
+		"cursor of other order2": {queries.EventsFilter{Cursor: queries.CursorAt(last, true)}, domain.InvalidField},
 	} {
 		_, _, err := b.Events(t.Context(), test.filter)
 		require.Equal(t, test.want, code(err), "%s: %v", name, err)
@@ -439,9 +440,9 @@ func TestEventsLookAtABoundedPart_Long(t *testing.T) {
 		pages  int
 	}{
 		"log":     {queries.EventsFilter{Actor: "rare"}, 3},
-		"batches": {queries.EventsFilter{Actor: "rare", Channel: "q", Kinds: []eventstore.Kind{eventstore.MessageAcked}}, 12},
+		"batches": {queries.EventsFilter{Actor: "rare", Channel: "q", Kinds: []domain.Kind{eventstore.MessageAcked}}, 12},
 	} {
-		var positions []eventstore.Position
+		var positions []domain.Position
 		pages := 1
 		for ; ; pages++ {
 			page, next, err := b.Events(t.Context(), test.filter)
@@ -453,7 +454,7 @@ func TestEventsLookAtABoundedPart_Long(t *testing.T) {
 				break
 			}
 		}
-		require.Equal(t, []eventstore.Position{60_000, 120_000}, positions, name)
+		require.Equal(t, []domain.Position{60_000, 120_000}, positions, name)
 		require.Equal(t, test.pages, pages, name)
 	}
 }
@@ -469,11 +470,11 @@ func TestEventsStopAtSettled(t *testing.T) {
 	require.NoError(t, err)
 	late := b.publish("q", numbered(1)...)[0]
 
-	page, _, err := b.Events(t.Context(), queries.EventsFilter{Kinds: []eventstore.Kind{eventstore.MessagePublished}})
+	page, _, err := b.Events(t.Context(), queries.EventsFilter{Kinds: []domain.Kind{eventstore.MessagePublished}})
 	require.NoError(t, err)
 	require.Empty(t, page, "the later message waits for the earlier one")
 	require.NoError(t, tx.Commit(t.Context()))
-	page, _, err = b.Events(t.Context(), queries.EventsFilter{Kinds: []eventstore.Kind{eventstore.MessagePublished}})
+	page, _, err = b.Events(t.Context(), queries.EventsFilter{Kinds: []domain.Kind{eventstore.MessagePublished}})
 	require.NoError(t, err)
 	require.Len(t, page, 2)
 	require.EqualValues(t, early.Messages[0].MessageID, page[0].Position)

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
@@ -30,7 +31,7 @@ func (b bench) index() {
 }
 
 // foundInPages follows a search to its end.
-func (b bench) foundInPages(f queries.FindFilter) (all []eventstore.MessageID) {
+func (b bench) foundInPages(f queries.FindFilter) (all []domain.MessageID) {
 	b.t.Helper()
 	for {
 		found := b.find(f)
@@ -91,7 +92,7 @@ func TestKeyIndexHidesNoEvent_Long(t *testing.T) {
 	b.index()
 	b.order("last", 10) // the index lacks these events
 
-	var quiet []eventstore.ChannelID
+	var quiet []domain.ChannelID
 	require.NoError(t, b.pool.QueryRow(t.Context(), `select array_agg(id) from leat.channels where name = 'quiet'`).Scan(&quiet))
 	results := func() (all []any) {
 		for _, c := range []struct {
@@ -117,7 +118,7 @@ func TestKeyIndexHidesNoEvent_Long(t *testing.T) {
 			{queries.EventsFilter{RoutingKey: new("ann"), Limit: 4}, 9},
 			{queries.EventsFilter{RoutingKey: new("hot"), Limit: 250}, 1202},
 			{queries.EventsFilter{RoutingKey: new("hot"), Channel: "quiet"}, 2},
-			{queries.EventsFilter{RoutingKey: new("renamed"), Channel: "audit", Kinds: []eventstore.Kind{eventstore.MessageCopied}}, 4},
+			{queries.EventsFilter{RoutingKey: new("renamed"), Channel: "audit", Kinds: []domain.Kind{eventstore.MessageCopied}}, 4},
 			{queries.EventsFilter{DedupID: "second"}, 1},
 			{queries.EventsFilter{DedupID: "last"}, 1},
 			{queries.EventsFilter{Channel: "quiet", Limit: 3}, 4},
@@ -151,13 +152,13 @@ func TestSearchByKeyCoversUnindexedEvents(t *testing.T) {
 	b.index()
 	unindexed := b.publish("quiet", hot)[0]
 	last := slices.Max(b.publish("busy", slices.Repeat([]commands.Message{hot}, 50)...))
-	filter := queries.FindFilter{RoutingKey: new("hot"), To: eventstore.Position(last), Limit: 3}
+	filter := queries.FindFilter{RoutingKey: new("hot"), To: domain.Position(last), Limit: 3}
 	require.NoError(t, b.pool.QueryRow(t.Context(), `select array_agg(id) from leat.channels where name = 'quiet'`).Scan(&filter.Channels))
 
 	steps := 0
 	found, err := b.Find(t.Context(), filter, func(queries.Found) { steps++ })
 	require.NoError(t, err)
-	require.Equal(t, []eventstore.MessageID{unindexed, indexed}, ids(found.Messages))
+	require.Equal(t, []domain.MessageID{unindexed, indexed}, ids(found.Messages))
 	require.Equal(t, 1, steps)
 	dbtest.Age(t, b.pool, 3)
 	require.Equal(t, ids(found.Messages), ids(b.find(filter).Messages))
@@ -258,7 +259,7 @@ func TestKeyIndexFollowsTheLog_Long(t *testing.T) {
 	// should fail.
 	b.sql(`select leat_core.skip_positions(5000)`)
 	b.publish("busy", numbered(1)...) // this event is far beyond the index, so the search reads it in a separate step
-	var dropped eventstore.Position
+	var dropped domain.Position
 	_, err = b.Find(ctx, queries.FindFilter{RoutingKey: new("recent"), From: 1}, func(queries.Found) {
 		if dropped > 0 {
 			return
@@ -279,7 +280,7 @@ func TestKeyIndexFollowsTheLog_Long(t *testing.T) {
 		require.EqualValues(t, 1, found.From, "the search keeps its range, and goes on into the kept events")
 		require.Equal(t, found.From, found.Searched)
 	})
-	require.Equal(t, eventstore.EventsGone, code(err))
+	require.Equal(t, domain.EventsGone, code(err))
 	require.EqualValues(t, dbtest.AgedPartition, dropped)
 	oldestKept := number(t, b.pool, `select min(position) from leat.events`)
 	require.EqualValues(t, oldestKept, b.find(queries.FindFilter{RoutingKey: new("recent")}).From)

@@ -13,6 +13,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
@@ -20,7 +21,7 @@ import (
 
 // family creates a message that an exchange sends to three queues. One copy goes on to two
 // more queues and dies there. Its copy in another queue also dies, and is redriven.
-func family(b bench) (story string, members []eventstore.MessageID) {
+func family(b bench) (story string, members []domain.MessageID) {
 	b.t.Helper()
 	for _, name := range []string{"in", "a", "b", "c", "d", "e", "graves", "again"} {
 		b.declare(name, commands.ChannelSpec{})
@@ -48,7 +49,7 @@ func family(b bench) (story string, members []eventstore.MessageID) {
 		"  link c/k ready: copied",
 		"",
 	}, "\n")
-	members = []eventstore.MessageID{
+	members = []domain.MessageID{
 		published, first[0][0].id, first[1][0].id, d.id, grave.id, again.id, second[1][0].id, first[2][0].id,
 	}
 	return story, members
@@ -172,7 +173,7 @@ func TestG6RecoveredTwice(t *testing.T) {
 	require.Equal(t, " q/ purged: published"+round+round+" purged\n", drawn(b.lineage(id)))
 }
 
-func (b bench) history(id eventstore.MessageID) []queries.Event {
+func (b bench) history(id domain.MessageID) []queries.Event {
 	b.t.Helper()
 	h, next, err := b.History(b.t.Context(), id, queries.HistoryFilter{})
 	require.NoError(b.t, err)
@@ -180,7 +181,7 @@ func (b bench) history(id eventstore.MessageID) []queries.Event {
 	return h.Events
 }
 
-func (b bench) eventsOf(id eventstore.MessageID) []queries.Event {
+func (b bench) eventsOf(id domain.MessageID) []queries.Event {
 	b.t.Helper()
 	events, _, err := b.Events(b.t.Context(), queries.EventsFilter{MessageID: id})
 	require.NoError(b.t, err)
@@ -197,7 +198,7 @@ func TestG6Unroutable(t *testing.T) {
 	lost, routed := b.publish("in", numbered(1)...)[0], b.publish("in", numbered(1)...)[0]
 	b.exchange("in")
 	b.copies("link", "in", "", []original{{id: routed}}, "out")
-	for id, state := range map[eventstore.MessageID]queries.State{lost: queries.Unroutable, routed: queries.Routed} {
+	for id, state := range map[domain.MessageID]queries.State{lost: queries.Unroutable, routed: queries.Routed} {
 		m, err := b.Message(t.Context(), id)
 		require.NoError(t, err)
 		require.Equal(t, state, m.State)
@@ -209,28 +210,28 @@ func TestG6UnknownMessages(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	_, members := family(b)
-	var unknown []eventstore.MessageID
+	var unknown []domain.MessageID
 	rows, err := b.pool.Query(t.Context(), `select e.position from leat.events e where e.kind <> 'message.published'`)
 	require.NoError(t, err)
 	for rows.Next() {
-		var id eventstore.MessageID
+		var id domain.MessageID
 		require.NoError(t, rows.Scan(&id))
 		unknown = append(unknown, id)
 	}
 	require.NoError(t, rows.Err())
 	require.Greater(t, len(unknown), len(members))
-	for _, id := range append(unknown, eventstore.MessageID(b.draw(1)[0]), 1<<40, 1<<63-1) {
+	for _, id := range append(unknown, domain.MessageID(b.draw(1)[0]), 1<<40, 1<<63-1) {
 		_, err := b.Message(t.Context(), id)
-		require.Equal(t, eventstore.MessageNotFound, code(err), "message %d", id)
+		require.Equal(t, domain.MessageNotFound, code(err), "message %d", id)
 		_, _, err = b.History(t.Context(), id, queries.HistoryFilter{})
-		require.Equal(t, eventstore.MessageNotFound, code(err), "history of %d", id)
+		require.Equal(t, domain.MessageNotFound, code(err), "history of %d", id)
 		_, err = b.Lineage(t.Context(), id, queries.LineageFilter{})
-		require.Equal(t, eventstore.MessageNotFound, code(err), "lineage of %d", id)
+		require.Equal(t, domain.MessageNotFound, code(err), "lineage of %d", id)
 		require.Empty(t, b.eventsOf(id))
 	}
 	for _, f := range []queries.LineageFilter{{Limit: -1}, {Limit: queries.MaxLimit + 1}, {Cursor: "x"}} {
 		_, err := b.Lineage(t.Context(), members[0], f)
-		require.Equal(t, eventstore.InvalidField, code(err), "%+v", f)
+		require.Equal(t, domain.InvalidField, code(err), "%+v", f)
 	}
 }
 
@@ -261,7 +262,7 @@ func TestG6FamilyInParts(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, l.Truncated)
 	require.Len(t, l.Members, 3+10)
-	seen := map[eventstore.MessageID]bool{}
+	seen := map[domain.MessageID]bool{}
 	for _, m := range l.Members {
 		seen[m.ID] = true
 	}
@@ -303,22 +304,22 @@ func TestG6CostOfAFamily_Long(t *testing.T) { // not parallel: it counts what th
 			sql  string
 			args []any
 		}{
-			{queries.BeginningsSQL, []any{[]eventstore.MessageID{redriven}, 1000, 10_000_000, 100_000}},
+			{queries.BeginningsSQL, []any{[]domain.MessageID{redriven}, 1000, 10_000_000, 100_000}},
 			{queries.FamilyEventsSQL, []any{
-				[]eventstore.MessageID{redriven, members[4], origin},
+				[]domain.MessageID{redriven, members[4], origin},
 				[]int{path[0], path[1], path[4]},
 				[]bool{false, false, true},
 				[]int64{1 << 62, 1 << 62, 1 << 62},
 				30_000, 101,
 			}},
-			{queries.CopiesSQL, []any{[]eventstore.MessageID{dead}, b.routings(dead), []int64{}, 0, 101}},
+			{queries.CopiesSQL, []any{[]domain.MessageID{dead}, b.routings(dead), []int64{}, 0, 101}},
 			{queries.HistorySQL, []any{redriven, 1 << 62, 0, path[0], false, 101}},
 		} {
 			buffers = append(buffers, b.buffers(s.sql, s.args...))
 		}
 		return buffers
 	}
-	gap := eventstore.MessageID(b.draw(1)[0])
+	gap := domain.MessageID(b.draw(1)[0])
 	before := statements() // baseline, while the log has one partition
 	b.noise()
 	for i, n := range statements() {
@@ -329,7 +330,7 @@ func TestG6CostOfAFamily_Long(t *testing.T) { // not parallel: it counts what th
 	require.Less(t, b.buffers(queries.BeginningsSQL, []int64{event}, 0, 10_000_000, 100_000), 20, "no copy has the position of an event")
 	begin := time.Now()
 	_, err := b.Message(t.Context(), gap)
-	require.Equal(t, eventstore.MessageNotFound, code(err))
+	require.Equal(t, domain.MessageNotFound, code(err))
 	t.Logf("an unknown id: %s", time.Since(begin).Round(time.Millisecond))
 	start := time.Now()
 	l := b.lineage(members[5])
@@ -368,7 +369,7 @@ func (b bench) channels(names ...string) (numbers []int) {
 }
 
 // routings returns the events that made copies of a message.
-func (b bench) routings(id eventstore.MessageID) (positions []int64) {
+func (b bench) routings(id domain.MessageID) (positions []int64) {
 	b.t.Helper()
 	require.NoError(b.t, b.pool.QueryRow(b.t.Context(), `
 		select array_agg(e.position) from leat.events e where e.kind = 'message.routed' and $1 = any (e.message_ids)`, id).Scan(&positions))

@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
@@ -14,7 +14,7 @@ import (
 
 // Link sends copies of messages from one channel to another.
 type Link struct {
-	ID         eventstore.LinkID
+	ID         domain.LinkID
 	Source     string
 	Target     string
 	Match      spec.Match
@@ -80,7 +80,7 @@ func (q *Queries) Links(ctx context.Context, f LinksFilter) (page []Link, next s
 }
 
 // optionalChannelID finds the channel of a filter. nil means all channels.
-func (q *Queries) optionalChannelID(ctx context.Context, name string) (*eventstore.ChannelID, error) {
+func (q *Queries) optionalChannelID(ctx context.Context, name string) (*domain.ChannelID, error) {
 	if name == "" {
 		return nil, nil
 	}
@@ -92,12 +92,12 @@ const linkSQL = `-- queries.Link` + linkColumns + `
 where l.id = $1`
 
 // Link returns one link.
-func (q *Queries) Link(ctx context.Context, id eventstore.LinkID) (Link, error) {
+func (q *Queries) Link(ctx context.Context, id domain.LinkID) (Link, error) {
 	rows, err := q.pool.Query(ctx, linkSQL, id)
 	if err != nil {
 		return Link{}, stmt.Wrap(err, "look at link %d", id)
 	}
-	link, err := rowOrNotFound(rows, scanLink, eventstore.NewError(eventstore.LinkNotFound, "There is no link %d.", id))
+	link, err := rowOrNotFound(rows, scanLink, domain.NewError(domain.LinkNotFound, "There is no link %d.", id))
 	return link, stmt.Wrap(err, "look at link %d", id)
 }
 

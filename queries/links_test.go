@@ -8,6 +8,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -50,22 +51,22 @@ func TestLinks(t *testing.T) {
 	require.Equal(t, want[2], one)
 
 	_, err = b.Link(t.Context(), 1<<30)
-	require.Equal(t, eventstore.LinkNotFound, code(err))
+	require.Equal(t, domain.LinkNotFound, code(err))
 	_, _, err = b.Links(t.Context(), queries.LinksFilter{Source: "nope"})
-	require.Equal(t, eventstore.ChannelNotFound, code(err))
+	require.Equal(t, domain.ChannelNotFound, code(err))
 	_, _, err = b.Links(t.Context(), queries.LinksFilter{Limit: -1})
-	require.Equal(t, eventstore.InvalidField, code(err))
+	require.Equal(t, domain.InvalidField, code(err))
 
 	// A channel that is not a queue has no messages and no counts.
 	_, _, err = b.Messages(t.Context(), "e", queries.MessagesFilter{})
-	require.Equal(t, eventstore.ChannelNotFound, code(err))
+	require.Equal(t, domain.ChannelNotFound, code(err))
 	_, _, err = b.DeadLetters(t.Context(), "e", queries.DeadLettersFilter{})
-	require.Equal(t, eventstore.ChannelNotFound, code(err))
+	require.Equal(t, domain.ChannelNotFound, code(err))
 	channel, err := b.Channel(t.Context(), "e")
 	require.NoError(t, err)
 	require.Equal(t, "topic", channel.Type)
 	require.Empty(t, channel.Mode)
-	events, _, err := b.Events(t.Context(), queries.EventsFilter{Channel: "e", Kinds: []eventstore.Kind{eventstore.LinkDeclared}})
+	events, _, err := b.Events(t.Context(), queries.EventsFilter{Channel: "e", Kinds: []domain.Kind{eventstore.LinkDeclared}})
 	require.NoError(t, err)
 	require.Len(t, events, 5)
 }

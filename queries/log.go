@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries/internal/stmt"
 )
@@ -28,20 +28,20 @@ func (q *Queries) ReadLog(ctx context.Context, f EventsFilter) (*LogReader, erro
 
 // FollowLog opens the log for a reader that copies all of it from a position on. The reader passes over gaps that a
 // restore has left, because it also gets the log.restored event that lists them.
-func (q *Queries) FollowLog(ctx context.Context, from eventstore.Position) (*LogReader, error) {
+func (q *Queries) FollowLog(ctx context.Context, from domain.Position) (*LogReader, error) {
 	return q.log.FollowLog(ctx, from)
 }
 
 // Settled returns the position up to which nothing can change in the log. A reader that follows the log page by
 // page reads up to it, and later from the next position.
-func (q *Queries) Settled(ctx context.Context) (eventstore.Position, error) {
+func (q *Queries) Settled(ctx context.Context) (domain.Position, error) {
 	settled, err := q.store.ReplicatedPosition(ctx)
 	return settled, stmt.Wrap(err, "read the settled position")
 }
 
 // MissingRanges returns the first and last positions of the log's gaps that overlap a range.
 // A gap comes from a restore without a damaged file, or from a partition that was dropped by hand.
-func (q *Queries) MissingRanges(ctx context.Context, low, high eventstore.Position) (gaps [][2]eventstore.Position, err error) {
+func (q *Queries) MissingRanges(ctx context.Context, low, high domain.Position) (gaps [][2]domain.Position, err error) {
 	return q.log.MissingRanges(ctx, low, high)
 }
 
@@ -52,7 +52,7 @@ func (q *Queries) Pruned(ctx context.Context, since, until time.Time) ([]spec.Om
 }
 
 // Dropped says if events from a position and a time on are in neither the log nor the archive. Either may be zero.
-func (q *Queries) Dropped(ctx context.Context, from eventstore.Position, since time.Time) ([]spec.Omission, error) {
+func (q *Queries) Dropped(ctx context.Context, from domain.Position, since time.Time) ([]spec.Omission, error) {
 	return q.log.Dropped(ctx, from, since)
 }
 
@@ -64,7 +64,7 @@ func (q *Queries) ChannelNames(ctx context.Context) (channels []ChannelName, err
 // MomentAt returns the moment of a position. It refuses positions that are beyond the end
 // of the log, or before its beginning. Like ReadLog, it waits for open transactions that may
 // append below the position.
-func (q *Queries) MomentAt(ctx context.Context, p eventstore.Position) (m Moment, err error) {
+func (q *Queries) MomentAt(ctx context.Context, p domain.Position) (m Moment, err error) {
 	return q.db.MomentAt(ctx, p)
 }
 

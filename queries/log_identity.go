@@ -4,11 +4,12 @@ import (
 	"context"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // LogIdentity says which log the database holds.
 type LogIdentity struct {
-	ID   eventstore.LogID
+	ID   domain.LogID
 	Name string
 	Copy bool // the database is a copy that has not taken over from its original
 }

@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -46,8 +47,8 @@ func plain(e *queries.Event) any {
 	type values struct {
 		e                                           eventstore.Event
 		channel, key, contentType, payload, headers string
-		offset                                      eventstore.Offset
-		delivery                                    eventstore.Position
+		offset                                      domain.Offset
+		delivery                                    domain.Position
 		due, expires, data                          string
 	}
 	v := values{e: e.Event, channel: e.Channel, payload: string(e.Payload), headers: string(e.Headers), data: string(e.Data)}
@@ -89,16 +90,16 @@ func TestReadLogIsWhole_Long(t *testing.T) {
 		"part":    {From: all[7].Position, To: all[90].Position},
 		"times":   {Since: all[7].At, Until: all[90].At},
 		"channel": {Channel: "q"},
-		"kinds":   {Channel: "q", Kinds: []eventstore.Kind{eventstore.MessageDelivered, eventstore.MessageRetried}},
+		"kinds":   {Channel: "q", Kinds: []domain.Kind{eventstore.MessageDelivered, eventstore.MessageRetried}},
 		"key":     {RoutingKey: new("k")},
 		"actor":   {Actor: "worker"},
 		"message": {MessageID: published[0]},
-		"dead":    {MessageID: eventstore.MessageID(all[20].Position), Kinds: []eventstore.Kind{eventstore.MessagePublished, eventstore.MessageDeadLettered}},
+		"dead":    {MessageID: domain.MessageID(all[20].Position), Kinds: []domain.Kind{eventstore.MessagePublished, eventstore.MessageDeadLettered}},
 	} {
 		var want []string
 		for i := range all {
 			e := &all[i]
-			names := f.MessageID == 0 || e.Position == eventstore.Position(f.MessageID) || slices.Contains(e.MessageIDs, f.MessageID)
+			names := f.MessageID == 0 || e.Position == domain.Position(f.MessageID) || slices.Contains(e.MessageIDs, f.MessageID)
 			if names && chosen(e, f) {
 				want = append(want, fmt.Sprintf("%+v", plain(e)))
 			}
@@ -171,7 +172,7 @@ func TestReadLogGoesOn(t *testing.T) {
 	} {
 		r, err := b.ReadLog(t.Context(), f)
 		require.NoError(t, err)
-		var seen []eventstore.Position
+		var seen []domain.Position
 		for range 4 {
 			for !r.Done() {
 				require.NoError(t, r.Next(t.Context(), func(e *queries.Event) { seen = append(seen, e.Position) }))
@@ -188,7 +189,7 @@ func TestReadLogGoesOn(t *testing.T) {
 		for !r.Done() {
 			require.NoError(t, r.Next(t.Context(), func(e *queries.Event) { seen = append(seen, e.Position) }))
 		}
-		var want []eventstore.Position
+		var want []domain.Position
 		all, _, err := b.Events(t.Context(), f)
 		require.NoError(t, err)
 		for _, e := range all {
@@ -214,19 +215,19 @@ func TestRareKindsAreFoundWithoutAScan_Long(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("q", commands.ChannelSpec{})
-	kinds := []eventstore.Kind{eventstore.MessageErased, eventstore.LogSealed, eventstore.LogArchived, eventstore.LogDropped}
-	want := map[eventstore.Kind][]eventstore.Position{}
+	kinds := []domain.Kind{eventstore.MessageErased, eventstore.LogSealed, eventstore.LogArchived, eventstore.LogDropped}
+	want := map[domain.Kind][]domain.Position{}
 	for range 3 {
 		b.sql(`insert into leat.events (kind) select 'access.denied' from generate_series(1, 20000)`)
 		for _, kind := range kinds {
-			var p eventstore.Position
+			var p domain.Position
 			require.NoError(t, b.pool.QueryRow(t.Context(), `select leat_core.append($1::text::leat.event_kind, null, 'test', '{}', '{"to": 0}')`, string(kind)).Scan(&p))
 			want[kind] = append(want[kind], p)
 		}
 	}
 	for kind, all := range want {
-		read := func(f queries.EventsFilter) (found []eventstore.Position, next string) {
-			f.Kinds = []eventstore.Kind{kind}
+		read := func(f queries.EventsFilter) (found []domain.Position, next string) {
+			f.Kinds = []domain.Kind{kind}
 			f.Actor = "test"
 			page, next, err := b.Events(t.Context(), f)
 			require.NoError(t, err)

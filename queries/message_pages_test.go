@@ -15,6 +15,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
@@ -24,7 +25,7 @@ import (
 )
 
 // loadPage loads published messages together.
-func (b bench) loadPage(list []eventstore.MessageID, maxBytes int) *history.Page {
+func (b bench) loadPage(list []domain.MessageID, maxBytes int) *history.Page {
 	b.t.Helper()
 	r := history.PageRequest{MaxBytes: maxBytes}
 	for _, id := range list {
@@ -36,9 +37,9 @@ func (b bench) loadPage(list []eventstore.MessageID, maxBytes int) *history.Page
 }
 
 // requireSameReplay requires that a page has loaded messages, and with the result of tracing each alone.
-func (b bench) requireSameReplay(page *history.Page, list []eventstore.MessageID) {
+func (b bench) requireSameReplay(page *history.Page, list []domain.MessageID) {
 	b.t.Helper()
-	replay := func(ctx context.Context, from trace.MessageSource, id eventstore.MessageID) queries.Message {
+	replay := func(ctx context.Context, from trace.MessageSource, id domain.MessageID) queries.Message {
 		var events []queries.Event
 		m, err := trace.ReplayMessage(ctx, from, id, nil, func(e queries.Event) { events = append(events, record.OwnPartOf(e)) })
 		require.NoError(b.t, err)
@@ -69,11 +70,11 @@ func TestPagesEqualSingleMessages(t *testing.T) {
 	b.declare("q", commands.ChannelSpec{})
 	b.declare("s", commands.ChannelSpec{Kind: spec.Stream})
 	b.declare("dead", commands.ChannelSpec{})
-	lists := map[string][]eventstore.MessageID{"q": b.publish("q", numbered(60)...), "s": b.publish("s", numbered(20)...)}
+	lists := map[string][]domain.MessageID{"q": b.publish("q", numbered(60)...), "s": b.publish("s", numbered(20)...)}
 	lists["dead"] = b.publish("dead", numbered(16)...)
 	b.nack("dead", b.poll("dead", 16), "deadLetter", "")
 	random, at := dbtest.Random(t), time.Now()
-	addEvents := func(channel string, count int, kinds ...eventstore.Kind) {
+	addEvents := func(channel string, count int, kinds ...domain.Kind) {
 		for range count {
 			at = at.Add(time.Duration(random.IntN(3)/2) * time.Minute)
 			first := random.IntN(len(lists[channel]) - 2)
@@ -114,7 +115,7 @@ func TestPagesAreLimitedInBytes(t *testing.T) {
 		b.exec(`select leat.release('q', array(select receipt from leat.poll('q', 32)))`)
 	}
 	large := b.publish("q", slices.Repeat([]commands.Message{{Payload: bytes.Repeat([]byte("1"), 13_000)}}, 32)...)
-	for _, list := range [][]eventstore.MessageID{retried, large} {
+	for _, list := range [][]domain.MessageID{retried, large} {
 		page := b.loadPage(list, 100_000)
 		require.Equal(t, 8, page.Covered)
 		b.requireSameReplay(page, list[:8])
@@ -178,7 +179,7 @@ func TestExport_Cost(t *testing.T) { // not parallel: it counts what the databas
 	b.declare("q", commands.ChannelSpec{})
 	all := b.publish("q", numbered(1000)...)
 	b.exec(`do $$ begin for i in 1..1000 loop perform leat.ack('q', array(select receipt from leat.poll('q', 1))); end loop; end $$`)
-	var scattered []eventstore.MessageID
+	var scattered []domain.MessageID
 	for range 20 {
 		scattered = append(scattered, b.publish("q", numbered(200)...)[0])
 		b.exec(`do $$ begin for i in 1..20 loop perform leat.ack('q', array(select receipt from leat.poll('q', 10))); end loop; end $$`)
@@ -186,7 +187,7 @@ func TestExport_Cost(t *testing.T) { // not parallel: it counts what the databas
 	for _, partition := range []string{"active", "closed"} {
 		b.exec(`vacuum analyze leat.events`)
 		statements, blocks := m.measure(t, func() {
-			found, err := m.Find(t.Context(), queries.FindFilter{All: true, Full: true, From: 1, To: eventstore.Position(all[999]), Limit: 1000}, nil)
+			found, err := m.Find(t.Context(), queries.FindFilter{All: true, Full: true, From: 1, To: domain.Position(all[999]), Limit: 1000}, nil)
 			require.NoError(t, err)
 			require.Len(t, found.Messages, 1000)
 			require.Equal(t, "published delivered acked", kindsOf(found.Messages[0].History))

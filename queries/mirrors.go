@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
@@ -66,7 +66,7 @@ where m.name = $1`
 
 // Mirror returns one mirror.
 func (q *Queries) Mirror(ctx context.Context, name string) (Mirror, error) {
-	none := eventstore.NewError(eventstore.MirrorNotFound, "There is no mirror %q.", name)
+	none := domain.NewError(domain.MirrorNotFound, "There is no mirror %q.", name)
 	if request.CheckText("mirror", name) != nil {
 		return Mirror{}, none
 	}

@@ -9,6 +9,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -20,22 +21,22 @@ func TestOpenTransactionIsNamed(t *testing.T) {
 	b := setup(t)
 	ctx := t.Context()
 	b.declare("q", commands.ChannelSpec{})
-	old := eventstore.Position(b.publish("q", numbered(1)...)[0])
+	old := domain.Position(b.publish("q", numbered(1)...)[0])
 	open, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
 	var pid int
 	require.NoError(t, open.QueryRow(ctx, `select pg_backend_pid() from set_config('application_name', 'shop', true)`).Scan(&pid))
 	_, err = open.Exec(ctx, `select leat.publish('q', '1')`)
 	require.NoError(t, err)
-	late := eventstore.Position(b.publish("q", numbered(1)...)[0])
+	late := domain.Position(b.publish("q", numbered(1)...)[0])
 	named := func(err error) {
 		t.Helper()
-		require.Equal(t, eventstore.Busy, code(err))
+		require.Equal(t, domain.Busy, code(err))
 		require.ErrorContains(t, err, "process "+strconv.Itoa(pid))
 		require.ErrorContains(t, err, "application shop")
 	}
 
-	published := queries.EventsFilter{Kinds: []eventstore.Kind{eventstore.MessagePublished}}
+	published := queries.EventsFilter{Kinds: []domain.Kind{eventstore.MessagePublished}}
 	page, next, err := b.Events(ctx, published)
 	require.NoError(t, err)
 	require.Len(t, page, 1)
@@ -52,7 +53,7 @@ func TestOpenTransactionIsNamed(t *testing.T) {
 
 	r, err := b.ReadLog(ctx, queries.EventsFilter{})
 	require.NoError(t, err)
-	var last eventstore.Position
+	var last domain.Position
 	for err == nil {
 		require.False(t, r.Done())
 		err = r.Next(ctx, func(e *queries.Event) { last = e.Position })

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -70,7 +70,7 @@ func stir(b bench, queue string) {
 }
 
 // seen returns the IDs of a queue's matching messages according to the SQL view leat.queue_messages.
-func seen(b bench, queue string, f queries.MessagesFilter) []eventstore.MessageID {
+func seen(b bench, queue string, f queries.MessagesFilter) []domain.MessageID {
 	b.t.Helper()
 	rows, err := b.pool.Query(b.t.Context(), `
 		select m.message_id
@@ -78,15 +78,15 @@ func seen(b bench, queue string, f queries.MessagesFilter) []eventstore.MessageI
 		where m.channel = $1 and ($2 = '' or m.state = $2) and ($3::text is null or m.routing_key = $3)
 		order by m.message_id`, queue, f.State, f.RoutingKey)
 	require.NoError(b.t, err)
-	list, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.MessageID])
+	list, err := pgx.CollectRows(rows, pgx.RowTo[domain.MessageID])
 	require.NoError(b.t, err)
 	return list
 }
 
 // paged returns the messages of all pages.
-func paged(b bench, queue string, f queries.MessagesFilter) []eventstore.MessageID {
+func paged(b bench, queue string, f queries.MessagesFilter) []domain.MessageID {
 	b.t.Helper()
-	list := []eventstore.MessageID{}
+	list := []domain.MessageID{}
 	for {
 		page, next, err := b.Messages(b.t.Context(), queue, f)
 		require.NoError(b.t, err)

@@ -9,6 +9,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
@@ -26,24 +27,24 @@ func (b bench) parkingStream(name string, points ...string) {
 }
 
 // park resets a point to an offset, and lets it park the message there. It returns the ID of the copy.
-func (b bench) park(stream, point string, offset int) eventstore.MessageID {
+func (b bench) park(stream, point string, offset int) domain.MessageID {
 	b.t.Helper()
 	b.exec(fmt.Sprintf(`select leat_core.reset_point('%s', '%s', 'offset', %d, null, null, 'test')`, stream, point, offset))
-	outcome, err := b.broker.FailPoint(b.t.Context(), "test", stream, point, eventstore.Offset(offset), "no such date")
+	outcome, err := b.broker.FailPoint(b.t.Context(), "test", stream, point, domain.Offset(offset), "no such date")
 	require.NoError(b.t, err)
 	require.Equal(b.t, "parked", outcome)
-	return eventstore.MessageID(number(b.t, b.pool, `select message_ids[1] from leat.events where origin_ids is not null order by position desc limit 1`))
+	return domain.MessageID(number(b.t, b.pool, `select message_ids[1] from leat.events where origin_ids is not null order by position desc limit 1`))
 }
 
 // requireParked requires that each way to trace a message shows exactly these parked copies.
-func (b bench) requireParked(id eventstore.MessageID, copies ...eventstore.MessageID) {
+func (b bench) requireParked(id domain.MessageID, copies ...domain.MessageID) {
 	b.t.Helper()
 	ctx, family := b.t.Context(), b.lineage(id)
 	require.False(b.t, family.Truncated)
 	var (
 		own              queries.Member
-		traced, inFlow   []eventstore.MessageID
-		positions, paged []eventstore.Position
+		traced, inFlow   []domain.MessageID
+		positions, paged []domain.Position
 	)
 	for _, m := range family.Members {
 		if m.ID == id {
@@ -85,7 +86,7 @@ func TestG6Parked_Long(t *testing.T) {
 	b.exec(`select leat.declare_link('scans', 'audit')`)
 	scans := b.publish("scans", numbered(20)...)
 	audit := b.lineage(scans[0]).Members[1].ID
-	var ofScan, ofAudit []eventstore.MessageID
+	var ofScan, ofAudit []domain.MessageID
 	check := func() {
 		t.Helper()
 		require.Len(t, b.lineage(scans[1]).Members, 2)
@@ -112,14 +113,14 @@ func TestG6Parked_Long(t *testing.T) {
 	b.exec(`select leat.fail_point('scans', 'tracking', 4, 'no such date')`)
 	straddling := number(t, b.pool, `select e.message_ids[1] from leat.events e join leat.partitions p on p.low = e.position where e.origin_ids is not null`)
 	b.closePartitions()
-	b.requireParked(scans[4], eventstore.MessageID(straddling))
+	b.requireParked(scans[4], domain.MessageID(straddling))
 	parkAgain()
 
 	// Retention keeps the events of messages in use, but not those of the points.
 	b.closePartitions()
 	dropped, err := (&eventstore.Retention{Store: eventstore.New(b.pool), Age: time.Nanosecond}).Drop(t.Context())
 	require.NoError(t, err)
-	require.Greater(t, dropped, eventstore.Position(ofScan[len(ofScan)-1]))
+	require.Greater(t, dropped, domain.Position(ofScan[len(ofScan)-1]))
 	check()
 
 	_, err = b.broker.AlterChannel(t.Context(), "test", "scans", commands.PolicyPatch{Retention: commands.RetentionPatch{Messages: new(int64(1))}})
@@ -140,7 +141,7 @@ func TestG6Parked(t *testing.T) {
 	b.requireParked(scans[0], b.park("scans", "tracking", 0))
 	require.NoError(t, b.broker.AlterPoint(t.Context(), "test", "scans", "tracking", commands.PointPatch{MaxAttempts: new(150)}))
 	b.exec(`select leat.fail_point('scans', 'tracking', 1, 'no such date') from generate_series(1, 150)`)
-	b.requireParked(scans[1], eventstore.MessageID(number(t, b.pool, `select max(message_id) from leat.poll('parked', 2)`)))
+	b.requireParked(scans[1], domain.MessageID(number(t, b.pool, `select max(message_id) from leat.poll('parked', 2)`)))
 }
 
 // The trace of a message in a linked stream does not read the events of the later ones. If the points fail too often for
@@ -163,7 +164,7 @@ func TestG6Parked_Cost(t *testing.T) { // not parallel: it counts what the datab
 		published += messages
 		b.exec(`analyze leat.events`)
 	}
-	cost := func(id eventstore.MessageID, members int) (c dbtest.Cost) {
+	cost := func(id domain.MessageID, members int) (c dbtest.Cost) {
 		for range 2 { // the first run also plans
 			_, blocks := m.measure(t, func() {
 				l, err := m.Lineage(t.Context(), id, queries.LineageFilter{})
@@ -200,7 +201,7 @@ func TestG6LaterPartitions_Cost(t *testing.T) { // not parallel: it counts what 
 	b.parkingStream("scans", "tracking")
 	b.declare("hooks", commands.ChannelSpec{})
 	b.exec(`select leat.declare_link('scans', 'hooks')`)
-	var scans []eventstore.MessageID
+	var scans []domain.MessageID
 	blocksAfter := func(partitions int) int64 {
 		for range partitions {
 			scans = append(scans, b.publish("scans", numbered(1)...)...)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/stmt"
 )
 
@@ -14,10 +15,10 @@ select $4::timestamptz > clock_timestamp(),
 
 // PointStartWarning returns a warning about a point that has just been created or reset at start, or "" if it is likely
 // to do what was meant.
-func (q *Queries) PointStartWarning(ctx context.Context, p *eventstore.Point, start eventstore.Start) (string, error) {
+func (q *Queries) PointStartWarning(ctx context.Context, p *eventstore.Point, start domain.Start) (string, error) {
 	var (
 		inFuture bool
-		givenUp  *eventstore.Offset
+		givenUp  *domain.Offset
 	)
 	err := q.pool.QueryRow(ctx, pointStartWarningSQL, p.Stream, p.Name, p.Next.Offset, start.Time).Scan(&inFuture, &givenUp)
 	switch {

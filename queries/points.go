@@ -92,7 +92,7 @@ func (q *Queries) Points(ctx context.Context, stream string) ([]eventstore.Point
 
 // Point returns one point of a stream.
 func (q *Queries) Point(ctx context.Context, stream, name string) (eventstore.Point, error) {
-	missing := eventstore.NewError(eventstore.PointNotFound, "Stream %q has no point %.300q.", stream, name)
+	missing := domain.NewError(domain.PointNotFound, "Stream %q has no point %.300q.", stream, name)
 	if request.CheckText("point", name) != nil {
 		return eventstore.Point{}, missing
 	}
@@ -108,11 +108,11 @@ func (q *Queries) Point(ctx context.Context, stream, name string) (eventstore.Po
 
 func (q *Queries) points(ctx context.Context, sql, stream string, args ...any) ([]eventstore.Point, error) {
 	if request.CheckText("stream", stream) != nil {
-		return nil, eventstore.NewError(eventstore.ChannelNotFound, "There is no stream %.300q.", stream)
+		return nil, domain.NewError(domain.ChannelNotFound, "There is no stream %.300q.", stream)
 	}
 	points, err := stmt.WithGenericPlan(ctx, q.pool, scanPoint, sql, append([]any{stream}, args...)...)
 	if err == nil && len(points) == 0 {
-		_, err = findStream(ctx, q.pool, stream, eventstore.Start{}) // reports a missing stream
+		_, err = findStream(ctx, q.pool, stream, domain.Start{}) // reports a missing stream
 	}
 	return points, err
 }
@@ -128,8 +128,8 @@ join leat.points p on p.channel_id = s.channel_id and p.name = $2`
 //
 // In a consumer group, the partition of a message is unknown once it is erased or has left the log. The message is then
 // skipped if any partition has skipped its offset, by a reset or by an operator's commit.
-func (q *Queries) PointOutcome(ctx context.Context, stream, name string, offset eventstore.Offset) (string, error) {
-	missing := eventstore.NewError(eventstore.PointNotFound, "Stream %.300q has no point %.300q.", stream, name)
+func (q *Queries) PointOutcome(ctx context.Context, stream, name string, offset domain.Offset) (string, error) {
+	missing := domain.NewError(domain.PointNotFound, "Stream %.300q has no point %.300q.", stream, name)
 	if request.CheckText("stream", stream) != nil || request.CheckText("point", name) != nil {
 		return "", missing
 	}
@@ -143,15 +143,15 @@ func (q *Queries) PointOutcome(ctx context.Context, stream, name string, offset 
 
 // PointAlignment is the result of comparing a point with its read model.
 type PointAlignment struct {
-	Response   domain.Alignment    // the response to send to the projector
-	ResetTo    *eventstore.Offset  // where the caller has to move the point first; nil if it stays
-	Generation eventstore.Position // the point's generation (which a reset changes) at the time of the comparison
+	Response   domain.Alignment // the response to send to the projector
+	ResetTo    *domain.Offset   // where the caller has to move the point first; nil if it stays
+	Generation domain.Position  // the point's generation (which a reset changes) at the time of the comparison
 }
 
 // PointAlignment compares a point with the offsets that its read model has stored.
 func (q *Queries) PointAlignment(ctx context.Context, stream, name string, stored domain.AlignRequest) (PointAlignment, error) {
 	if request.CheckText("stream", stream) != nil || request.CheckText("point", name) != nil {
-		return PointAlignment{}, eventstore.NewError(eventstore.PointNotFound, "Stream %.300q has no point %.300q.", stream, name)
+		return PointAlignment{}, domain.NewError(domain.PointNotFound, "Stream %.300q has no point %.300q.", stream, name)
 	}
 	result, err := align.Compare(ctx, q.pool, stream, name, stored)
 	return PointAlignment(result), stmt.Wrap(err, "compare point %q of %q with its read model", name, stream)
@@ -198,8 +198,8 @@ func (f failurePolicy) retrySpec() spec.Retry {
 
 func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
 	var (
-		first     eventstore.Offset // first offset in the stream
-		nexts     []eventstore.Offset
+		first     domain.Offset // first offset in the stream
+		nexts     []domain.Offset
 		committed []time.Time
 		holders   []string
 		brokers   []string // brokers of the members that hold the partitions

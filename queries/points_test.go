@@ -8,11 +8,12 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // stream creates a stream of n messages with a second between them. The last message has
 // the given age. From offset 5 on, the messages are one batch of copies.
-func (b bench) stream(name string, n int, age time.Duration) (id eventstore.ChannelID) {
+func (b bench) stream(name string, n int, age time.Duration) (id domain.ChannelID) {
 	b.t.Helper()
 	require.NoError(b.t, b.pool.QueryRow(b.t.Context(),
 		`select (d.channel).id from leat_core.declare_channel($1, 'stream', 'stream', '{}', 'test') d`, name).Scan(&id))
@@ -89,10 +90,10 @@ func TestPoints(t *testing.T) {
 	require.Equal(t, end, one)
 
 	_, err = b.Point(t.Context(), "s", "none")
-	require.Equal(t, eventstore.PointNotFound, code(err))
+	require.Equal(t, domain.PointNotFound, code(err))
 	for _, stream := range []string{"none", "q", "\x00"} {
 		_, err = b.Points(t.Context(), stream)
-		require.Equal(t, eventstore.ChannelNotFound, code(err))
+		require.Equal(t, domain.ChannelNotFound, code(err))
 	}
 }
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/stmt"
 )
 
@@ -18,11 +18,11 @@ type Projection struct {
 	Version        int    // version of the projection's code
 	State          string // live, building or retired
 	Stopped        bool
-	Position       eventstore.Position // last position of the log that it includes
-	Settled        eventstore.Position // the log's settled position, up to which the projection can read
+	Position       domain.Position // last position of the log that it includes
+	Settled        domain.Position // the log's settled position, up to which the projection can read
 	MovedAt        time.Time
 	Lag            time.Duration // age of the first event that it does not include
-	FailedPosition *eventstore.Position
+	FailedPosition *domain.Position
 	FailedAt       *time.Time
 	Error          string
 }
@@ -62,11 +62,11 @@ const projectionPollInterval = 25 * time.Millisecond
 
 // Arrive waits until a projection includes all events up to a position, or until the timeout, and returns the
 // projection's position. With the position that a command returned, a client can read its own writes.
-func (q *Queries) Arrive(ctx context.Context, projection string, at eventstore.Position, timeout time.Duration) (eventstore.Position, error) {
+func (q *Queries) Arrive(ctx context.Context, projection string, at domain.Position, timeout time.Duration) (domain.Position, error) {
 	deadline := time.NewTimer(timeout)
 	defer deadline.Stop()
 	for {
-		var position eventstore.Position
+		var position domain.Position
 		if err := q.pool.QueryRow(ctx, liveProjectionPositionSQL, projection).Scan(&position); err != nil {
 			return 0, stmt.Wrap(err, "look how far %s is", projection)
 		}
@@ -85,12 +85,12 @@ func (q *Queries) Arrive(ctx context.Context, projection string, at eventstore.P
 
 // projectionLagError is the error for a projection that is behind. It names the transaction that holds
 // the projection back.
-func (q *Queries) projectionLagError(ctx context.Context, projection string, position, at eventstore.Position) error {
+func (q *Queries) projectionLagError(ctx context.Context, projection string, position, at domain.Position) error {
 	holder, err := q.store.OpenAppend(ctx, at)
 	if err != nil {
 		return stmt.Wrap(err, "look what holds back %s", projection)
 	}
-	e := eventstore.NewError(eventstore.Busy, "The projection %s is at position %d and has not reached %d yet.", projection, position, at)
+	e := domain.NewError(domain.Busy, "The projection %s is at position %d and has not reached %d yet.", projection, position, at)
 	if holder != nil {
 		e.Message += fmt.Sprintf(" An open transaction that has published holds it back: %s.", holder)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/reconcile"
 	"leat/queries/internal/stmt"
@@ -96,7 +97,7 @@ func (q *Queries) readViews(ctx context.Context, read func(pgx.Tx) error) error 
 }
 
 // rowOrNotFound reads a row that may be missing.
-func rowOrNotFound[T any](rows pgx.Rows, scan pgx.RowToFunc[T], missing *eventstore.Error) (T, error) {
+func rowOrNotFound[T any](rows pgx.Rows, scan pgx.RowToFunc[T], missing *domain.Error) (T, error) {
 	v, err := pgx.CollectExactlyOneRow(rows, scan)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return v, missing
@@ -104,8 +105,8 @@ func rowOrNotFound[T any](rows pgx.Rows, scan pgx.RowToFunc[T], missing *eventst
 	return v, err
 }
 
-func viewsRebuildingError() *eventstore.Error {
-	e := eventstore.NewError(eventstore.ViewsRebuilding, "The queue views are being rebuilt from the log; try again soon.")
+func viewsRebuildingError() *domain.Error {
+	e := domain.NewError(domain.ViewsRebuilding, "The queue views are being rebuilt from the log; try again soon.")
 	e.RetryAfter = rebuildingRetryAfter
 	return e
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
@@ -46,7 +46,7 @@ func TestChannels(t *testing.T) {
 	require.Equal(t, full, one)
 	for _, name := range []string{"nope", "", "a\x00", "\xff"} {
 		_, err = b.Channel(t.Context(), name)
-		require.Equal(t, eventstore.ChannelNotFound, code(err), "%q", name)
+		require.Equal(t, domain.ChannelNotFound, code(err), "%q", name)
 	}
 }
 
@@ -100,7 +100,7 @@ func TestChannelPages(t *testing.T) {
 		{Sort: "size"}, {Kind: "topic"}, {Search: "\x00"}, {Limit: -1}, {Limit: queries.MaxLimit + 1}, {Cursor: "x"}, {Sort: "dead", Cursor: next},
 	} {
 		_, err = b.Channels(t.Context(), f)
-		require.Equal(t, eventstore.InvalidField, code(err), "%+v", f)
+		require.Equal(t, domain.InvalidField, code(err), "%+v", f)
 	}
 }
 
@@ -161,7 +161,7 @@ func TestMessagesByState(t *testing.T) {
 	key := "a"
 	some, _, err := b.Messages(t.Context(), "q", queries.MessagesFilter{RoutingKey: &key})
 	require.NoError(t, err)
-	require.Equal(t, []eventstore.MessageID{published[0], published[2]}, ids(some))
+	require.Equal(t, []domain.MessageID{published[0], published[2]}, ids(some))
 }
 
 // G8: when some messages change state between page requests, every unchanged message still appears exactly once.
@@ -176,7 +176,7 @@ func TestPagesAreStable(t *testing.T) {
 	}
 	published := b.publish("q", messages...)
 
-	var seen []eventstore.MessageID
+	var seen []domain.MessageID
 	filter := queries.MessagesFilter{Limit: 7}
 	for range 20 {
 		page, next, err := b.Messages(t.Context(), "q", filter)
@@ -314,22 +314,22 @@ func TestFilters(t *testing.T) {
 		{RoutingKey: new("\x00")},
 	} {
 		_, _, err := b.Messages(ctx, "q", f)
-		require.Equal(t, eventstore.InvalidField, code(err), "%+v", f)
+		require.Equal(t, domain.InvalidField, code(err), "%+v", f)
 	}
 	_, _, err := b.Messages(ctx, "nope", queries.MessagesFilter{})
-	require.Equal(t, eventstore.ChannelNotFound, code(err))
+	require.Equal(t, domain.ChannelNotFound, code(err))
 	_, _, err = b.DeadLetters(ctx, "nope", queries.DeadLettersFilter{})
-	require.Equal(t, eventstore.ChannelNotFound, code(err))
+	require.Equal(t, domain.ChannelNotFound, code(err))
 	_, _, err = b.DeadLetters(ctx, "q", queries.DeadLettersFilter{Reason: "\xff"})
-	require.Equal(t, eventstore.InvalidField, code(err))
+	require.Equal(t, domain.InvalidField, code(err))
 	_, _, err = b.Events(ctx, queries.EventsFilter{Channel: "nope"})
-	require.Equal(t, eventstore.ChannelNotFound, code(err))
+	require.Equal(t, domain.ChannelNotFound, code(err))
 	_, _, err = b.Events(ctx, queries.EventsFilter{Actor: "\x00"})
-	require.Equal(t, eventstore.InvalidField, code(err))
+	require.Equal(t, domain.InvalidField, code(err))
 	_, err = b.Message(ctx, 1<<62)
-	require.Equal(t, eventstore.MessageNotFound, code(err))
+	require.Equal(t, domain.MessageNotFound, code(err))
 	_, err = b.Message(ctx, 1) // the event of position 1 is channel.declared, not a message
-	require.Equal(t, eventstore.MessageNotFound, code(err))
+	require.Equal(t, domain.MessageNotFound, code(err))
 }
 
 // While the queue tables are lost, the queries return an error instead of zero counts.
@@ -343,11 +343,11 @@ func TestLostViews(t *testing.T) {
 	require.NoError(t, err)
 
 	_, err = b.Channels(t.Context(), queries.ChannelsFilter{})
-	require.Equal(t, eventstore.ViewsRebuilding, code(err))
+	require.Equal(t, domain.ViewsRebuilding, code(err))
 	_, _, err = b.Messages(t.Context(), "q", queries.MessagesFilter{})
-	require.Equal(t, eventstore.ViewsRebuilding, code(err))
+	require.Equal(t, domain.ViewsRebuilding, code(err))
 	_, _, err = b.DeadLetters(t.Context(), "q", queries.DeadLettersFilter{})
-	require.Equal(t, eventstore.ViewsRebuilding, code(err))
+	require.Equal(t, domain.ViewsRebuilding, code(err))
 	m, err := b.Message(t.Context(), id)
 	require.NoError(t, err)
 	require.Equal(t, queries.Ready, m.State)

@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/stmt"
 )
 
@@ -42,7 +42,7 @@ where s.reached > statement_timestamp() - interval '1 minute'`
 
 // Rates returns the average throughput of channels since the start of the previous minute. It returns nothing if the
 // statistics are more than a minute behind.
-func (q *Queries) Rates(ctx context.Context, channels []eventstore.ChannelID) ([]Rates, error) {
+func (q *Queries) Rates(ctx context.Context, channels []domain.ChannelID) ([]Rates, error) {
 	list, err := stmt.WithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[Rates], ratesSQL, stmt.Int32s(channels))
 	return list, stmt.Wrap(err, "read the rates of channels")
 }

@@ -15,6 +15,7 @@ import (
 	"leat/api"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -30,7 +31,7 @@ const (
 
 // run is a message in a queue of the model.
 type run struct {
-	id, origin eventstore.MessageID
+	id, origin domain.MessageID
 	queue      string
 	job        int    // the same for all runs of one message
 	state      string // ready, in_flight, dead, or "" once it has left the queue
@@ -51,8 +52,8 @@ type recallModel struct {
 	runs     []*run // in the order of their IDs within each queue
 	acks     []*run
 	jobs     int
-	billed   map[int]bool        // the jobs whose dedup ID is taken
-	logBegin eventstore.Position // 0 until retention has run
+	billed   map[int]bool    // the jobs whose dedup ID is taken
+	logBegin domain.Position // 0 until retention has run
 }
 
 // Random histories: the preview of a recall equals its run, no message waits twice, none is evicted, and a reconciliation
@@ -124,7 +125,7 @@ func (m *recallModel) compareQueues() {
 	m.t.Helper()
 	type row struct {
 		Queue, State string
-		ID, Origin   eventstore.MessageID
+		ID, Origin   domain.MessageID
 	}
 	rows, _ := m.pool.Query(m.t.Context(), `
 		select channel, state, message_id, origin_message_id from leat.queue_messages where channel = any ($1) order by channel collate "C", message_id`, modelQueues)
@@ -199,7 +200,7 @@ func (m *recallModel) work(queue string, finish bool) {
 // bill publishes no invoice, one or two. Most orders have a dedup ID for theirs.
 func (m *recallModel) bill(r *run) {
 	if r.job%3 > 0 && m.random.IntN(6) > 0 {
-		m.sendOnce("invoices", eventstore.MessageID(r.job), r.id)
+		m.sendOnce("invoices", domain.MessageID(r.job), r.id)
 		if !m.billed[r.job] {
 			m.billed[r.job], r.hasDedupID, r.invoices = true, true, 1
 		}
@@ -240,7 +241,7 @@ func (m *recallModel) dropHistory() {
 	var err error
 	m.logBegin, err = (&eventstore.Retention{Store: eventstore.New(m.pool), Age: time.Nanosecond}).Drop(m.t.Context())
 	require.NoError(m.t, err)
-	require.Greater(m.t, m.logBegin, eventstore.Position(1))
+	require.Greater(m.t, m.logBegin, domain.Position(1))
 	m.runs = nil
 }
 
@@ -252,7 +253,7 @@ func (m *recallModel) drawRecall() (req commands.RepublishRequest, selected []*r
 		req.Target = "trial"
 	}
 	if m.random.IntN(3) == 0 {
-		selected, req.IDs = m.where(func(r *run) bool { return r.queue == req.Source && m.random.IntN(3) == 0 }), []eventstore.MessageID{}
+		selected, req.IDs = m.where(func(r *run) bool { return r.queue == req.Source && m.random.IntN(3) == 0 }), []domain.MessageID{}
 		for _, r := range selected {
 			req.IDs = append(req.IDs, r.id)
 		}
@@ -285,7 +286,7 @@ func (m *recallModel) plan(req *commands.RepublishRequest, selected []*run) (wan
 	for _, r := range selected {
 		isLaterRun := func(other *run) bool { return other.job == r.job && other.id > r.id }
 		switch {
-		case eventstore.Position(r.id) < m.logBegin:
+		case domain.Position(r.id) < m.logBegin:
 			want.gone++
 		case slices.ContainsFunc(selected, isLaterRun):
 			want.superseded++
@@ -308,13 +309,13 @@ func (m *recallModel) plan(req *commands.RepublishRequest, selected []*run) (wan
 
 // checkPreview compares a dry run with the model's plan.
 func (m *recallModel) checkPreview(req commands.RepublishRequest, want outcome, copies []plannedCopy) {
-	var wantIDs, ids []eventstore.MessageID
+	var wantIDs, ids []domain.MessageID
 	for _, c := range copies {
 		wantIDs = append(wantIDs, c.of.id)
 	}
 	var reached map[string]commands.RepublishDestination
 	req.DryRun, req.Reached = true, func(all map[string]commands.RepublishDestination) { reached = all }
-	req.Selected = func(page []eventstore.MessageID, _ []commands.SelectedMessage) error {
+	req.Selected = func(page []domain.MessageID, _ []commands.SelectedMessage) error {
 		ids = append(ids, page...)
 		return nil
 	}
@@ -382,7 +383,7 @@ func (m *recallModel) recall(mayOverlap bool) {
 }
 
 // markOfCorrection returns the mark that a correction has among its own headers, which its plain copies share.
-func (m *recallModel) markOfCorrection(origin eventstore.MessageID) string {
+func (m *recallModel) markOfCorrection(origin domain.MessageID) string {
 	for _, r := range m.where(func(r *run) bool { return r.id == origin }) {
 		return r.mark
 	}

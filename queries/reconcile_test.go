@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
@@ -20,7 +21,7 @@ import (
 // books is a test database for an accounting scenario, in which orders cause invoices.
 type books struct {
 	bench
-	receipts map[eventstore.MessageID]string // receipts of the messages in flight
+	receipts map[domain.MessageID]string // receipts of the messages in flight
 }
 
 func (b books) do(sql string, args ...any) {
@@ -34,19 +35,19 @@ func (b books) ok(_ any, err error) {
 	require.NoError(b.t, err)
 }
 
-func (b books) send(channel string, causes ...eventstore.MessageID) eventstore.MessageID {
+func (b books) send(channel string, causes ...domain.MessageID) domain.MessageID {
 	b.t.Helper()
 	return b.publish(channel, commands.Message{Payload: []byte("1"), CausedBy: causes})[0]
 }
 
 // sendOnce publishes an effect whose dedup ID is that of the order.
-func (b books) sendOnce(channel string, order, cause eventstore.MessageID) {
+func (b books) sendOnce(channel string, order, cause domain.MessageID) {
 	b.t.Helper()
-	b.publish(channel, commands.Message{Payload: []byte("1"), DedupID: order.String(), CausedBy: []eventstore.MessageID{cause}})
+	b.publish(channel, commands.Message{Payload: []byte("1"), DedupID: order.String(), CausedBy: []domain.MessageID{cause}})
 }
 
 // take leases all ready messages of a queue, and returns the last one.
-func (b books) take(queue string) (last eventstore.MessageID) {
+func (b books) take(queue string) (last domain.MessageID) {
 	b.t.Helper()
 	deliveries, err := b.broker.Poll(b.t.Context(), commands.PollRequest{Queue: queue, Consumer: "worker", Max: 1000, Lease: time.Hour})
 	require.NoError(b.t, err)
@@ -57,7 +58,7 @@ func (b books) take(queue string) (last eventstore.MessageID) {
 }
 
 // end acks a message if how is "ack", and otherwise nacks it with that action.
-func (b books) end(queue string, id eventstore.MessageID, how string) eventstore.MessageID {
+func (b books) end(queue string, id domain.MessageID, how string) domain.MessageID {
 	b.t.Helper()
 	if b.take(queue); how == "ack" {
 		b.ack(queue, []string{b.receipts[id]})
@@ -67,12 +68,12 @@ func (b books) end(queue string, id eventstore.MessageID, how string) eventstore
 	return id
 }
 
-func (b books) recover(queue, to string, id eventstore.MessageID) {
+func (b books) recover(queue, to string, id domain.MessageID) {
 	b.t.Helper()
-	b.ok(b.broker.Recover(b.t.Context(), commands.RecoverRequest{DeadLetters: commands.DeadLetters{Queue: queue, IDs: []eventstore.MessageID{id}}, To: to}))
+	b.ok(b.broker.Recover(b.t.Context(), commands.RecoverRequest{DeadLetters: commands.DeadLetters{Queue: queue, IDs: []domain.MessageID{id}}, To: to}))
 }
 
-func (b books) correct(queue string, id eventstore.MessageID) eventstore.MessageID {
+func (b books) correct(queue string, id domain.MessageID) domain.MessageID {
 	b.t.Helper()
 	result, err := b.broker.Correct(b.t.Context(), commands.CorrectRequest{Queue: queue, ID: id, Payload: []byte("2")})
 	require.NoError(b.t, err)
@@ -80,9 +81,9 @@ func (b books) correct(queue string, id eventstore.MessageID) eventstore.Message
 }
 
 // recall runs a message again in its queue, and returns the copy, which is then in flight.
-func (b books) recall(queue string, id eventstore.MessageID) eventstore.MessageID {
+func (b books) recall(queue string, id domain.MessageID) domain.MessageID {
 	b.t.Helper()
-	b.ok(b.broker.Republish(b.t.Context(), commands.RepublishRequest{Source: queue, Target: queue, IDs: []eventstore.MessageID{id}, Again: true}))
+	b.ok(b.broker.Republish(b.t.Context(), commands.RepublishRequest{Source: queue, Target: queue, IDs: []domain.MessageID{id}, Again: true}))
 	return b.take(queue)
 }
 
@@ -115,9 +116,9 @@ func (b books) reconcile(f queries.ReconcileFilter) (all verdicts, last queries.
 }
 
 // of returns the verdict on one message that was published to orders.
-func (b books) of(order eventstore.MessageID, f queries.ReconcileFilter) string {
+func (b books) of(order domain.MessageID, f queries.ReconcileFilter) string {
 	b.t.Helper()
-	f.Source, f.Target, f.From, f.To = "orders", "invoices", eventstore.Position(order), eventstore.Position(order)
+	f.Source, f.Target, f.From, f.To = "orders", "invoices", domain.Position(order), domain.Position(order)
 	all, _ := b.reconcile(f)
 	require.Len(b.t, all, 1)
 	for verdict := range all {
@@ -135,153 +136,153 @@ func (b books) of(order eventstore.MessageID, f queries.ReconcileFilter) string 
 // pause to put its remaining events in a new log partition.
 var orderStories = []struct {
 	name, want string
-	tell       func(b books, order eventstore.MessageID, pause func())
+	tell       func(b books, order domain.MessageID, pause func())
 }{
-	{"billed", "matched", func(b books, o eventstore.MessageID, _ func()) {
+	{"billed", "matched", func(b books, o domain.MessageID, _ func()) {
 		b.send("invoices", o)
 		b.end("orders", o, "ack")
 	}},
-	{"forgotten", "missing", func(b books, o eventstore.MessageID, pause func()) {
+	{"forgotten", "missing", func(b books, o domain.MessageID, pause func()) {
 		pause()
 		b.end("orders", o, "ack")
 	}},
-	{"discarded", "missing", func(b books, o eventstore.MessageID, _ func()) { b.end("orders", o, "discard") }},
-	{"billed again much later", "repeated", func(b books, o eventstore.MessageID, pause func()) {
+	{"discarded", "missing", func(b books, o domain.MessageID, _ func()) { b.end("orders", o, "discard") }},
+	{"billed again much later", "repeated", func(b books, o domain.MessageID, pause func()) {
 		b.send("invoices", b.end("orders", o, "ack"))
 		pause()
 		b.send("invoices", o)
 	}},
-	{"a duplicate of the invoice", "matched", func(b books, o eventstore.MessageID, _ func()) {
+	{"a duplicate of the invoice", "matched", func(b books, o domain.MessageID, _ func()) {
 		for range 2 {
-			b.publish("invoices", commands.Message{Payload: []byte("1"), DedupID: o.String(), CausedBy: []eventstore.MessageID{o}})
+			b.publish("invoices", commands.Message{Payload: []byte("1"), DedupID: o.String(), CausedBy: []domain.MessageID{o}})
 		}
 	}},
-	{"two paths to one invoice", "matched", func(b books, o eventstore.MessageID, _ func()) {
+	{"two paths to one invoice", "matched", func(b books, o domain.MessageID, _ func()) {
 		b.send("invoices", o, b.send("billing", o), b.send("billing", o))
 	}},
-	{"an invoice that causes another", "matched", func(b books, o eventstore.MessageID, _ func()) {
+	{"an invoice that causes another", "matched", func(b books, o domain.MessageID, _ func()) {
 		b.send("invoices", b.send("invoices", o))
 	}},
-	{"through an exchange and a stream", "matched", func(b books, o eventstore.MessageID, _ func()) {
+	{"through an exchange and a stream", "matched", func(b books, o domain.MessageID, _ func()) {
 		b.send("to-invoices", b.send("journal", o))
 	}},
-	{"in flight", "underWay in orders", func(b books, _ eventstore.MessageID, _ func()) { b.take("orders") }},
-	{"waiting on the way", "underWay in billing", func(b books, o eventstore.MessageID, _ func()) {
+	{"in flight", "underWay in orders", func(b books, _ domain.MessageID, _ func()) { b.take("orders") }},
+	{"waiting on the way", "underWay in billing", func(b books, o domain.MessageID, _ func()) {
 		b.send("billing", b.end("orders", o, "ack"))
 	}},
-	{"dead on the way", "dead in billing", func(b books, o eventstore.MessageID, pause func()) {
+	{"dead on the way", "dead in billing", func(b books, o domain.MessageID, pause func()) {
 		step := b.send("billing", b.end("orders", o, "ack"))
 		pause()
 		b.end("billing", step, "deadLetter")
 	}},
-	{"forgotten on the way", "missing", func(b books, o eventstore.MessageID, _ func()) {
+	{"forgotten on the way", "missing", func(b books, o domain.MessageID, _ func()) {
 		b.end("billing", b.send("billing", b.end("orders", o, "ack")), "ack")
 	}},
-	{"dead", "dead in orders", func(b books, o eventstore.MessageID, _ func()) {
+	{"dead", "dead in orders", func(b books, o domain.MessageID, _ func()) {
 		b.send("journal", b.end("orders", o, "deadLetter"))
 	}},
-	{"recovered and forgotten", "missing", func(b books, o eventstore.MessageID, pause func()) {
+	{"recovered and forgotten", "missing", func(b books, o domain.MessageID, pause func()) {
 		b.end("orders", o, "deadLetter")
 		pause()
 		b.recover("orders", "", o)
 		b.end("orders", o, "ack")
 	}},
-	{"redriven and billed", "matched", func(b books, o eventstore.MessageID, pause func()) {
+	{"redriven and billed", "matched", func(b books, o domain.MessageID, pause func()) {
 		b.end("orders", o, "deadLetter")
 		pause()
 		b.recover("orders", "billing", o)
 		b.send("invoices", b.take("billing"))
 	}},
-	{"redriven and forgotten", "missing", func(b books, o eventstore.MessageID, _ func()) {
+	{"redriven and forgotten", "missing", func(b books, o domain.MessageID, _ func()) {
 		b.recover("orders", "billing", b.end("orders", o, "deadLetter"))
 		b.end("billing", b.take("billing"), "ack")
 	}},
-	{"forwarded as a dead letter", "dead in fragile", func(b books, o eventstore.MessageID, _ func()) {
+	{"forwarded as a dead letter", "dead in fragile", func(b books, o domain.MessageID, _ func()) {
 		b.end("fragile", b.send("fragile", b.end("orders", o, "ack")), "deadLetter")
 		b.end("graves", b.take("graves"), "ack")
 	}},
-	{"corrected and billed", "matched", func(b books, o eventstore.MessageID, pause func()) {
+	{"corrected and billed", "matched", func(b books, o domain.MessageID, pause func()) {
 		b.end("orders", o, "deadLetter")
 		pause()
 		b.send("invoices", b.correct("orders", o))
 	}},
-	{"a corrected invoice", "matched", func(b books, o eventstore.MessageID, _ func()) {
+	{"a corrected invoice", "matched", func(b books, o domain.MessageID, _ func()) {
 		b.correct("invoices", b.end("invoices", b.send("invoices", o), "deadLetter"))
 	}},
-	{"republished and billed again", "repeated", func(b books, o eventstore.MessageID, pause func()) {
+	{"republished and billed again", "repeated", func(b books, o domain.MessageID, pause func()) {
 		b.send("invoices", b.end("orders", o, "ack"))
 		pause()
-		p := eventstore.Position(o)
+		p := domain.Position(o)
 		b.ok(b.broker.Republish(b.t.Context(), commands.RepublishRequest{Source: "orders", Target: "billing", From: p, To: p}))
 		b.send("invoices", b.take("billing"))
 	}},
-	{"recalled and billed again", "recalled in orders", func(b books, o eventstore.MessageID, pause func()) {
+	{"recalled and billed again", "recalled in orders", func(b books, o domain.MessageID, pause func()) {
 		b.send("invoices", b.end("orders", o, "ack"))
 		pause()
 		b.send("invoices", b.recall("orders", o))
 	}},
-	{"recalled and forgotten", "missing", func(b books, o eventstore.MessageID, _ func()) {
+	{"recalled and forgotten", "missing", func(b books, o domain.MessageID, _ func()) {
 		b.send("invoices", b.end("orders", o, "ack"))
 		b.end("orders", b.recall("orders", o), "ack")
 	}},
-	{"recalled, and the invoice deduplicated", "recalled in orders", func(b books, o eventstore.MessageID, pause func()) {
+	{"recalled, and the invoice deduplicated", "recalled in orders", func(b books, o domain.MessageID, pause func()) {
 		b.sendOnce("invoices", o, b.end("orders", o, "ack"))
 		pause()
 		b.sendOnce("invoices", o, b.end("orders", b.recall("orders", o), "ack"))
 	}},
-	{"recalled, and deduplicated on the way", "underWay in billing", func(b books, o eventstore.MessageID, _ func()) {
+	{"recalled, and deduplicated on the way", "underWay in billing", func(b books, o domain.MessageID, _ func()) {
 		b.sendOnce("billing", o, b.end("orders", o, "ack"))
 		b.sendOnce("billing", o, b.end("orders", b.recall("orders", o), "ack"))
 	}},
-	{"recalled twice, and erased", "recalled in orders", func(b books, o eventstore.MessageID, _ func()) {
+	{"recalled twice, and erased", "recalled in orders", func(b books, o domain.MessageID, _ func()) {
 		b.send("invoices", b.end("orders", b.recall("orders", b.end("orders", o, "ack")), "ack"))
 		b.send("invoices", b.end("orders", b.recall("orders", o), "ack"))
-		b.ok(b.broker.Erase(b.t.Context(), commands.EraseRequest{IDs: []eventstore.MessageID{o}}))
+		b.ok(b.broker.Erase(b.t.Context(), commands.EraseRequest{IDs: []domain.MessageID{o}}))
 	}},
-	{"recalled on the way", "matched", func(b books, o eventstore.MessageID, _ func()) {
+	{"recalled on the way", "matched", func(b books, o domain.MessageID, _ func()) {
 		step := b.end("billing", b.send("billing", b.end("orders", o, "ack")), "ack")
 		b.send("invoices", b.send("journal", step))
 		b.send("invoices", b.recall("billing", step))
 	}},
-	{"a replaced invoice", "matched", func(b books, o eventstore.MessageID, _ func()) {
+	{"a replaced invoice", "matched", func(b books, o domain.MessageID, _ func()) {
 		for range 11 {
 			require.NoError(b.t, b.broker.CancelMessage(b.t.Context(), "test", "invoices", b.send("invoices", o)))
 		}
 		b.send("invoices", o)
 	}},
-	{"an invoice that was replaced after its delivery", "repeated", func(b books, o eventstore.MessageID, pause func()) {
+	{"an invoice that was replaced after its delivery", "repeated", func(b books, o domain.MessageID, pause func()) {
 		first := b.send("invoices", o)
 		pause()
 		require.NoError(b.t, b.broker.CancelMessage(b.t.Context(), "test", "invoices", b.end("invoices", first, "retry")))
 		b.send("invoices", o)
 	}},
-	{"an expired invoice", "withdrawn in invoices", func(b books, o eventstore.MessageID, _ func()) {
-		b.publish("invoices", commands.Message{Payload: []byte("1"), TTL: time.Millisecond, CausedBy: []eventstore.MessageID{b.end("orders", o, "ack")}})
+	{"an expired invoice", "withdrawn in invoices", func(b books, o domain.MessageID, _ func()) {
+		b.publish("invoices", commands.Message{Payload: []byte("1"), TTL: time.Millisecond, CausedBy: []domain.MessageID{b.end("orders", o, "ack")}})
 		b.do(`select pg_sleep(0.002); select leat.sweep('-infinity')`)
 	}},
-	{"cancelled", "cancelled in orders", func(b books, o eventstore.MessageID, _ func()) {
+	{"cancelled", "cancelled in orders", func(b books, o domain.MessageID, _ func()) {
 		require.NoError(b.t, b.broker.CancelMessage(b.t.Context(), "test", "orders", o))
 	}},
-	{"purged with many others", "cancelled in crowded", func(b books, o eventstore.MessageID, pause func()) {
+	{"purged with many others", "cancelled in crowded", func(b books, o domain.MessageID, pause func()) {
 		b.do(`select count(*) from leat.publish_batch('crowded', array_fill('1'::text, array[5]), caused_by => array[$1::bigint])`, b.end("orders", o, "ack"))
 		pause()
 		b.ok(b.broker.Purge(b.t.Context(), "test", "crowded"))
 	}},
-	{"evicted", "missing", func(b books, o eventstore.MessageID, _ func()) {
+	{"evicted", "missing", func(b books, o domain.MessageID, _ func()) {
 		b.send("tiny", b.end("orders", o, "ack"))
 		b.send("tiny")
 	}},
-	{"expired on the way", "expired in brief", func(b books, o eventstore.MessageID, _ func()) {
-		b.publish("brief", commands.Message{Payload: []byte("1"), TTL: time.Millisecond, CausedBy: []eventstore.MessageID{b.end("orders", o, "ack")}})
+	{"expired on the way", "expired in brief", func(b books, o domain.MessageID, _ func()) {
+		b.publish("brief", commands.Message{Payload: []byte("1"), TTL: time.Millisecond, CausedBy: []domain.MessageID{b.end("orders", o, "ack")}})
 		b.do(`select pg_sleep(0.002); select leat.sweep('-infinity')`)
 	}},
-	{"erased while it waited", "cancelled in orders", func(b books, o eventstore.MessageID, _ func()) {
-		b.ok(b.broker.Erase(b.t.Context(), commands.EraseRequest{IDs: []eventstore.MessageID{o}}))
+	{"erased while it waited", "cancelled in orders", func(b books, o domain.MessageID, _ func()) {
+		b.ok(b.broker.Erase(b.t.Context(), commands.EraseRequest{IDs: []domain.MessageID{o}}))
 	}},
-	{"erased with its invoice", "matched", func(b books, o eventstore.MessageID, _ func()) {
-		b.ok(b.broker.Erase(b.t.Context(), commands.EraseRequest{IDs: []eventstore.MessageID{o, b.send("invoices", b.end("orders", o, "ack"))}}))
+	{"erased with its invoice", "matched", func(b books, o domain.MessageID, _ func()) {
+		b.ok(b.broker.Erase(b.t.Context(), commands.EraseRequest{IDs: []domain.MessageID{o, b.send("invoices", b.end("orders", o, "ack"))}}))
 	}},
-	{"deleted with its channel", "cancelled in gone", func(b books, o eventstore.MessageID, _ func()) {
+	{"deleted with its channel", "cancelled in gone", func(b books, o domain.MessageID, _ func()) {
 		b.send("gone", b.end("orders", o, "ack"))
 		require.NoError(b.t, b.broker.DeleteChannel(b.t.Context(), "test", "gone", true))
 		b.declare("gone", commands.ChannelSpec{})
@@ -293,7 +294,7 @@ func storyRounds() int { return dbtest.Rounds(1, 2) }
 // The steps form one test, because they share a database.
 func TestReconcile_Long(t *testing.T) {
 	t.Parallel()
-	b := books{setupOn(t, dbtest.NewYoung(t)), map[eventstore.MessageID]string{}}
+	b := books{setupOn(t, dbtest.NewYoung(t)), map[domain.MessageID]string{}}
 	b.do(`select leat_core.declare_channel(n, 'queue', 'standard', '{}', 'test') from unnest('{orders,billing,invoices,graves,crowded,brief,gone,eu}'::text[]) n;
 		select leat_core.declare_channel('fragile', 'queue', 'standard', '{"dead_letter_to": "graves", "dead_letter_keep": false}', 'test'),
 			leat_core.declare_channel('tiny', 'queue', 'standard', '{"limit_messages": 1, "overflow": "dropOldest"}', 'test'),
@@ -304,7 +305,7 @@ func TestReconcile_Long(t *testing.T) {
 
 	// These first checks run before the "causes" projection is built. In round 0, each scenario starts a new log
 	// partition between its steps. The full test adds a round that does not.
-	orders, partitions := map[string]eventstore.MessageID{}, 0
+	orders, partitions := map[string]domain.MessageID{}, 0
 	for round := range storyRounds() {
 		for _, s := range orderStories {
 			orders[s.name] = b.send("orders")
@@ -347,8 +348,8 @@ func (b books) checkRecalls() {
 	order := b.end("orders", b.send("orders"), "ack")
 	first := b.end("orders", b.recall("orders", order), "ack")
 	last := b.end("orders", b.recall("orders", order), "ack")
-	period := func(from, to eventstore.MessageID) verdicts {
-		all, _ := b.reconcile(queries.ReconcileFilter{Source: "orders", Target: "invoices", From: eventstore.Position(from), To: eventstore.Position(to)})
+	period := func(from, to domain.MessageID) verdicts {
+		all, _ := b.reconcile(queries.ReconcileFilter{Source: "orders", Target: "invoices", From: domain.Position(from), To: domain.Position(to)})
 		return all
 	}
 	require.Equal(b.t, verdicts{"recalled in orders": 2, fmt.Sprint("missing ", last): 1}, period(order, 0))
@@ -373,7 +374,7 @@ func (b books) checkProjectionBehind(everything queries.ReconcileFilter) {
 	require.EqualValues(b.t, 1, all["matched"], "the first order")
 }
 
-func (b books) checkOptions(orders map[string]eventstore.MessageID) {
+func (b books) checkOptions(orders map[string]domain.MessageID) {
 	long, short := time.Hour, time.Microsecond
 	outsider := func(channel string) bool { return channel == "orders" || channel == "invoices" }
 	for _, c := range []struct {
@@ -414,7 +415,7 @@ func (b books) checkFilters() {
 	entry := b.send("journal")
 	var at time.Time
 	require.NoError(b.t, b.pool.QueryRow(b.t.Context(), `select at from leat.events where position = $1`, entry).Scan(&at))
-	missing := func(id eventstore.MessageID) string { return fmt.Sprint("missing ", id) }
+	missing := func(id domain.MessageID) string { return fmt.Sprint("missing ", id) }
 	for _, c := range []struct {
 		filter queries.ReconcileFilter
 		want   verdicts
@@ -450,7 +451,7 @@ func (b books) checkOpenTransaction() {
 	b.ok(other.Exec(ctx, `select leat.publish('graves', '1')`))
 	b.ok(handler.Exec(ctx, `select leat.publish('invoices', '1', caused_by => array[$1::bigint])`, order))
 	require.NoError(b.t, handler.Commit(ctx))
-	got, page := b.reconcile(queries.ReconcileFilter{Source: "orders", Target: "invoices", From: eventstore.Position(order)})
+	got, page := b.reconcile(queries.ReconcileFilter{Source: "orders", Target: "invoices", From: domain.Position(order)})
 	require.Equal(b.t, verdicts{"underWay in orders": 1}, got)
 	require.Equal(b.t, "transaction", page.Behind)
 	require.NoError(b.t, other.Rollback(ctx))
@@ -469,10 +470,10 @@ func (b books) checkBounds(everything queries.ReconcileFilter) {
 }
 
 func (b books) checkBadRequests() {
-	for want, filters := range map[eventstore.Code][]queries.ReconcileFilter{
-		eventstore.ChannelNotFound: {{Source: "nowhere", Target: "invoices"}, {Source: "orders", Target: "nowhere"}, {Via: []string{"\x00"}}},
-		eventstore.PositionAhead:   {{From: 1 << 60}},
-		eventstore.InvalidField: {
+	for want, filters := range map[domain.Code][]queries.ReconcileFilter{
+		domain.ChannelNotFound: {{Source: "nowhere", Target: "invoices"}, {Source: "orders", Target: "nowhere"}, {Via: []string{"\x00"}}},
+		domain.PositionAhead:   {{From: 1 << 60}},
+		domain.InvalidField: {
 			{Source: "orders", Target: "orders"},
 			{Source: "orders"},
 			{Within: new(-time.Second)},
@@ -512,7 +513,7 @@ func TestReconcileAfterRetention_Long(t *testing.T) {
 	}
 	begin, err := (&eventstore.Retention{Store: eventstore.New(b.pool), Age: time.Nanosecond}).Drop(t.Context())
 	require.NoError(t, err)
-	require.Greater(t, begin, eventstore.Position(1))
+	require.Greater(t, begin, domain.Position(1))
 	assert.True(t, dropped(time.Time{}))
 	assert.True(t, dropped(past))
 	assert.False(t, dropped(time.Now().Add(time.Hour)))

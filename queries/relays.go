@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
@@ -65,7 +65,7 @@ where r.name = $1`
 
 // Relay returns one relay.
 func (q *Queries) Relay(ctx context.Context, name string) (Relay, error) {
-	none := eventstore.NewError(eventstore.RelayNotFound, "There is no relay %q.", name)
+	none := domain.NewError(domain.RelayNotFound, "There is no relay %q.", name)
 	if request.CheckText("relay", name) != nil {
 		return Relay{}, none
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -53,30 +54,30 @@ func (s *statementNames) TraceBatchQuery(_ context.Context, _ *pgx.Conn, q pgx.T
 func (s *statementNames) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatchEndData) {}
 
 // questions lists all queries that need only the log.
-var questions = map[string]func(ctx context.Context, q *queries.Queries, id eventstore.MessageID) (any, error){
-	"history": func(ctx context.Context, q *queries.Queries, id eventstore.MessageID) (any, error) {
+var questions = map[string]func(ctx context.Context, q *queries.Queries, id domain.MessageID) (any, error){
+	"history": func(ctx context.Context, q *queries.Queries, id domain.MessageID) (any, error) {
 		h, _, err := q.History(ctx, id, queries.HistoryFilter{})
 		return h, err
 	},
-	"lineage": func(ctx context.Context, q *queries.Queries, id eventstore.MessageID) (any, error) {
+	"lineage": func(ctx context.Context, q *queries.Queries, id domain.MessageID) (any, error) {
 		return q.Lineage(ctx, id, queries.LineageFilter{})
 	},
-	"message": func(ctx context.Context, q *queries.Queries, id eventstore.MessageID) (any, error) {
+	"message": func(ctx context.Context, q *queries.Queries, id domain.MessageID) (any, error) {
 		return q.Message(ctx, id)
 	},
-	"events": func(ctx context.Context, q *queries.Queries, _ eventstore.MessageID) (any, error) {
+	"events": func(ctx context.Context, q *queries.Queries, _ domain.MessageID) (any, error) {
 		events, _, err := q.Events(ctx, queries.EventsFilter{Channel: "orders", Backwards: true})
 		return events, err
 	},
-	"events of a message": func(ctx context.Context, q *queries.Queries, id eventstore.MessageID) (any, error) {
+	"events of a message": func(ctx context.Context, q *queries.Queries, id domain.MessageID) (any, error) {
 		events, _, err := q.Events(ctx, queries.EventsFilter{MessageID: id})
 		return events, err
 	},
-	"find": func(ctx context.Context, q *queries.Queries, _ eventstore.MessageID) (any, error) {
+	"find": func(ctx context.Context, q *queries.Queries, _ domain.MessageID) (any, error) {
 		return q.Find(ctx, queries.FindFilter{Text: "4711", From: 1}, nil)
 	},
-	"as of": func(ctx context.Context, q *queries.Queries, id eventstore.MessageID) (any, error) {
-		m, err := q.MomentAt(ctx, eventstore.Position(id))
+	"as of": func(ctx context.Context, q *queries.Queries, id domain.MessageID) (any, error) {
+		m, err := q.MomentAt(ctx, domain.Position(id))
 		if err != nil {
 			return nil, err
 		}
@@ -91,16 +92,16 @@ var questions = map[string]func(ctx context.Context, q *queries.Queries, id even
 		circuits, _, err := q.Circuits(ctx, queries.CircuitsFilter{AsOf: &m})
 		return []any{channels, messages, circuits}, err
 	},
-	"statistics": func(ctx context.Context, q *queries.Queries, _ eventstore.MessageID) (any, error) {
+	"statistics": func(ctx context.Context, q *queries.Queries, _ domain.MessageID) (any, error) {
 		from := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 		list, _, err := q.Statistics(ctx, queries.StatisticsFilter{From: from, To: from.Add(time.Hour)})
 		return list, err
 	},
-	"failures": func(ctx context.Context, q *queries.Queries, _ eventstore.MessageID) (any, error) {
+	"failures": func(ctx context.Context, q *queries.Queries, _ domain.MessageID) (any, error) {
 		return q.Failures(ctx, "", 10)
 	},
-	"chain": func(ctx context.Context, q *queries.Queries, _ eventstore.MessageID) (any, error) {
-		return q.VerifyChain(ctx, eventstore.ChainPoint{}, nil)
+	"chain": func(ctx context.Context, q *queries.Queries, _ domain.MessageID) (any, error) {
+		return q.VerifyChain(ctx, domain.ChainPoint{}, nil)
 	},
 }
 
@@ -160,7 +161,7 @@ func TestReplica_System(t *testing.T) {
 
 	// The replica's results match the primary's.
 	do(pool, `select leat_core.declare_channel('orders', 'queue', 'fifo', '{}', 'test')`)
-	publish := func() (id eventstore.MessageID) {
+	publish := func() (id domain.MessageID) {
 		t.Helper()
 		require.NoError(t, pool.QueryRow(ctx, `select leat.publish('orders', '{"order":4711}', 'k')`).Scan(&id))
 		return id
@@ -200,7 +201,7 @@ func TestReplica_System(t *testing.T) {
 	}, asked.names, "the primary says only how far the log is, what it still has, and the kind of a dead letter")
 
 	// A lagging replica never returns a stale result.
-	var positions []eventstore.Position
+	var positions []domain.Position
 	read := func(log *queries.LogReader, meanwhile func()) {
 		t.Helper()
 		for !log.Done() {
@@ -219,7 +220,7 @@ func TestReplica_System(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, log.Extend(ctx, settled))
 	read(log, func() {})
-	require.Contains(t, positions, eventstore.Position(id))
+	require.Contains(t, positions, domain.Position(id))
 	same()
 	require.False(t, replica.Ready())
 	do(there, `select pg_wal_replay_resume()`)
@@ -237,7 +238,7 @@ func TestReplica_System(t *testing.T) {
 	})
 	rows, err := pool.Query(ctx, `select position from leat.events order by position`)
 	require.NoError(t, err)
-	all, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.Position])
+	all, err := pgx.CollectRows(rows, pgx.RowTo[domain.Position])
 	require.NoError(t, err)
 	require.Equal(t, all, positions)
 

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype/zeronull"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
@@ -59,12 +60,12 @@ from leat.republishes r
 where r.id = $1`
 
 // Republish returns the state of one republish.
-func (q *Queries) Republish(ctx context.Context, id eventstore.Position) (eventstore.Republish, error) {
+func (q *Queries) Republish(ctx context.Context, id domain.Position) (eventstore.Republish, error) {
 	rows, err := q.pool.Query(ctx, republishSQL, id)
 	if err != nil {
 		return eventstore.Republish{}, stmt.Wrap(err, "look at republish %d", id)
 	}
-	r, err := rowOrNotFound(rows, scanRepublish, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %d.", id))
+	r, err := rowOrNotFound(rows, scanRepublish, domain.NewError(domain.RepublishNotFound, "There is no republish %d.", id))
 	return r, stmt.Wrap(err, "look at republish %d", id)
 }
 

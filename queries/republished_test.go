@@ -7,6 +7,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -27,16 +28,16 @@ func TestG6Republished(t *testing.T) {
 	for _, test := range []struct {
 		channel string
 		state   queries.State
-		kinds   []eventstore.Kind
+		kinds   []domain.Kind
 	}{
-		{"q", queries.Acked, []eventstore.Kind{
+		{"q", queries.Acked, []domain.Kind{
 			eventstore.MessagePublished, eventstore.MessageRouted, eventstore.MessageDelivered, eventstore.MessageAcked,
 			eventstore.MessageRouted, eventstore.MessageRouted,
 		}},
-		{"waiting", queries.InFlight, []eventstore.Kind{
+		{"waiting", queries.InFlight, []domain.Kind{
 			eventstore.MessagePublished, eventstore.MessageRouted, eventstore.MessageDelivered, eventstore.MessageRouted, eventstore.MessageRouted,
 		}},
-		{"s", queries.Streamed, []eventstore.Kind{
+		{"s", queries.Streamed, []domain.Kind{
 			eventstore.MessagePublished, eventstore.MessageRouted, eventstore.MessageRouted, eventstore.MessageRouted,
 		}},
 	} {
@@ -50,7 +51,7 @@ func TestG6Republished(t *testing.T) {
 		}
 		republish(test.channel)
 		republish(test.channel)
-		var kinds []eventstore.Kind
+		var kinds []domain.Kind
 		for cursor, more := "", true; more; more = cursor != "" {
 			h, next, err := b.History(t.Context(), id, queries.HistoryFilter{Cursor: cursor, Limit: 1})
 			require.NoError(t, err)

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -21,7 +22,7 @@ func withSmallPartitions(t *testing.T) bench {
 }
 
 // dropPartition ends the current partition, and lets retention drop it. It returns the partition's last position.
-func (b bench) dropPartition() eventstore.Position {
+func (b bench) dropPartition() domain.Position {
 	b.t.Helper()
 	b.exec(`select setval('leat.position_seq', min(high)), leat.make_partitions() from leat.partitions where high > leat_core.settled_position()`)
 	b.exec(`select leat_core.append('access.denied', null, 'test')`)
@@ -37,7 +38,7 @@ func (b bench) dropPartition() eventstore.Position {
 func TestEventsAfterRetention(t *testing.T) {
 	t.Parallel()
 	b := withSmallPartitions(t)
-	acked := eventstore.MessageID(number(t, b.pool, `select leat.publish('q', 'x')`))
+	acked := domain.MessageID(number(t, b.pool, `select leat.publish('q', 'x')`))
 	b.exec(`select leat.ack('q', array(select receipt from leat.poll('q')))`)
 	_, cursor, err := b.Events(t.Context(), queries.EventsFilter{Limit: 1})
 	require.NoError(t, err)
@@ -47,14 +48,14 @@ func TestEventsAfterRetention(t *testing.T) {
 		"from": {From: to}, "to": {To: to}, "cursor": {Cursor: cursor}, "message": {MessageID: acked},
 	} {
 		_, _, err := b.Events(t.Context(), f)
-		var gone *eventstore.Error
+		var gone *domain.Error
 		require.ErrorAs(t, err, &gone, name)
-		require.Equal(t, eventstore.EventsGone, gone.Code, name)
+		require.Equal(t, domain.EventsGone, gone.Code, name)
 		require.Equal(t, to+1, gone.First, name)
 	}
 	_, _, err = b.History(t.Context(), acked, queries.HistoryFilter{})
-	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.EventsGone})
-	events, _, err := b.Events(t.Context(), queries.EventsFilter{Kinds: []eventstore.Kind{eventstore.LogDropped}})
+	require.ErrorIs(t, err, &domain.Error{Code: domain.EventsGone})
+	events, _, err := b.Events(t.Context(), queries.EventsFilter{Kinds: []domain.Kind{eventstore.LogDropped}})
 	require.NoError(t, err)
 	require.Len(t, events, 1)
 	all, _, err := b.Events(t.Context(), queries.EventsFilter{Limit: 1})
@@ -68,12 +69,12 @@ func TestMessagesAfterCompaction_Long(t *testing.T) {
 	b := withSmallPartitions(t)
 	b.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test'); select leat.declare_link('s', 'q');
 		select leat.publish_batch('s', array['a', 'b', 'c']::bytea[])`)
-	acked := eventstore.MessageID(number(t, b.pool, `select min(message_id) from leat.queue_messages`))
+	acked := domain.MessageID(number(t, b.pool, `select min(message_id) from leat.queue_messages`))
 	b.exec(`select leat.ack('q', array(select receipt from leat.poll('q', 2)))`)
 	b.dropPartition()
 
 	_, err := b.Message(t.Context(), acked)
-	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.EventsGone})
+	require.ErrorIs(t, err, &domain.Error{Code: domain.EventsGone})
 	waiting, err := b.Message(t.Context(), acked+2)
 	require.NoError(t, err)
 	require.Equal(t, queries.Ready, waiting.State)

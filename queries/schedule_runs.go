@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
@@ -29,7 +30,7 @@ type runOutcome struct {
 // knownRuns remembers outcomes, because the alerts ask for them every few seconds.
 type knownRuns struct {
 	mu        sync.Mutex
-	byMessage map[eventstore.MessageID]runOutcome
+	byMessage map[domain.MessageID]runOutcome
 }
 
 // runsToCheckSQL leaves out the schedules whose messages cannot have expired, and runs that only the archive has.
@@ -50,13 +51,13 @@ where s.message_id is not null
 func (q *Queries) ExpiredRuns(ctx context.Context) (map[string]string, error) {
 	type lastRuns struct {
 		Schedule       string
-		Last, Previous eventstore.MessageID
+		Last, Previous domain.MessageID
 	}
 	schedules, err := stmt.WithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[lastRuns], runsToCheckSQL)
 	if err != nil {
 		return nil, stmt.Wrap(err, "list the runs of schedules")
 	}
-	var wanted []eventstore.MessageID
+	var wanted []domain.MessageID
 	for _, s := range schedules {
 		wanted = append(wanted, s.Last, s.Previous)
 	}
@@ -78,12 +79,12 @@ func (q *Queries) ExpiredRuns(ctx context.Context) (map[string]string, error) {
 }
 
 // runOutcomes also remembers what it has read before an error, so that a caller with a short timeout gets further each time.
-func (q *Queries) runOutcomes(ctx context.Context, runs []eventstore.MessageID) (map[eventstore.MessageID]runOutcome, error) {
+func (q *Queries) runOutcomes(ctx context.Context, runs []domain.MessageID) (map[domain.MessageID]runOutcome, error) {
 	outcomes := q.knownRuns.among(runs)
 	defer q.knownRuns.replace(outcomes)
 	for _, id := range runsToRead(runs, outcomes) {
 		outcome, err := q.readRunOutcome(ctx, id)
-		if refusal, ok := errors.AsType[*eventstore.Error](err); ok && !refusal.Code.Temporary() {
+		if refusal, ok := errors.AsType[*domain.Error](err); ok && !refusal.Code.Temporary() {
 			outcome = runOutcome{provisional: true} // the log has lost a part of the message's history, which must not hide all other alerts
 		} else if err != nil {
 			return nil, err
@@ -95,8 +96,8 @@ func (q *Queries) runOutcomes(ctx context.Context, runs []eventstore.MessageID) 
 }
 
 // runsToRead returns the new runs, and those provisional ones that were read longest ago.
-func runsToRead(runs []eventstore.MessageID, known map[eventstore.MessageID]runOutcome) []eventstore.MessageID {
-	var unknown, provisional []eventstore.MessageID
+func runsToRead(runs []domain.MessageID, known map[domain.MessageID]runOutcome) []domain.MessageID {
+	var unknown, provisional []domain.MessageID
 	for _, id := range runs {
 		switch outcome, ok := known[id]; {
 		case !ok && id != 0:
@@ -105,18 +106,18 @@ func runsToRead(runs []eventstore.MessageID, known map[eventstore.MessageID]runO
 			provisional = append(provisional, id)
 		}
 	}
-	slices.SortStableFunc(provisional, func(a, b eventstore.MessageID) int { return known[a].readAt.Compare(known[b].readAt) })
+	slices.SortStableFunc(provisional, func(a, b domain.MessageID) int { return known[a].readAt.Compare(known[b].readAt) })
 	return append(unknown, provisional[:min(len(provisional), maxRereadRuns)]...)
 }
 
-func (q *Queries) readRunOutcome(ctx context.Context, id eventstore.MessageID) (outcome runOutcome, err error) {
+func (q *Queries) readRunOutcome(ctx context.Context, id domain.MessageID) (outcome runOutcome, err error) {
 	family, err := q.Lineage(ctx, id, LineageFilter{Limit: MaxLimit})
 	if err != nil {
 		return outcome, err
 	}
-	ended := map[eventstore.MessageID]bool{} // the dead-letter copies of these do not count: they stay, even if the message succeeds later
-	forwarded := map[eventstore.MessageID]bool{}
-	ignored := map[eventstore.MessageID]bool{}
+	ended := map[domain.MessageID]bool{} // the dead-letter copies of these do not count: they stay, even if the message succeeds later
+	forwarded := map[domain.MessageID]bool{}
+	ignored := map[domain.MessageID]bool{}
 	for _, m := range family.Members {
 		ignored[m.ID] = ignored[m.ParentID] || m.Cause == CauseDeadLetter && ended[m.ParentID] || m.SideCopy && forwarded[m.ParentID]
 		forwarded[m.ID] = m.Forwarded != nil
@@ -197,10 +198,10 @@ func (q *Queries) reasonOfDeath(ctx context.Context, m *Member) (reason string, 
 	}
 }
 
-func (k *knownRuns) among(runs []eventstore.MessageID) map[eventstore.MessageID]runOutcome {
+func (k *knownRuns) among(runs []domain.MessageID) map[domain.MessageID]runOutcome {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	known := map[eventstore.MessageID]runOutcome{}
+	known := map[domain.MessageID]runOutcome{}
 	for _, id := range runs {
 		if outcome, ok := k.byMessage[id]; ok {
 			known[id] = outcome
@@ -209,7 +210,7 @@ func (k *knownRuns) among(runs []eventstore.MessageID) map[eventstore.MessageID]
 	return known
 }
 
-func (k *knownRuns) replace(outcomes map[eventstore.MessageID]runOutcome) {
+func (k *knownRuns) replace(outcomes map[domain.MessageID]runOutcome) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.byMessage = maps.Clone(outcomes)

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
@@ -26,17 +26,17 @@ type Schedule struct {
 	TTL         time.Duration // 0: the messages do not expire
 	Actor       string        // the actor recorded for the schedule's messages
 	DeclaredAt  time.Time
-	NextAt      time.Time            // when the schedule is due next; during a pause, the current time, from which a resume would continue
-	DueAt       *time.Time           // when the last message was due; nil if there was none
-	MessageID   eventstore.MessageID // ID of the last published message; 0: none yet
-	Failure     string               // why the message that is due could not be published; "" if it was
+	NextAt      time.Time        // when the schedule is due next; during a pause, the current time, from which a resume would continue
+	DueAt       *time.Time       // when the last message was due; nil if there was none
+	MessageID   domain.MessageID // ID of the last published message; 0: none yet
+	Failure     string           // why the message that is due could not be published; "" if it was
 	FailedAt    *time.Time
 	Unroutable  bool // the channel is an exchange, and no link took the last message; set only by Schedules
 
-	Overlap      string               // allow or skip
-	Paused       string               // why the schedule is paused; "" if it is not
-	SkippedSince *time.Time           // since when each run was skipped; nil if the latest was not
-	SkippedFor   eventstore.MessageID // the message that was unfinished at these times
+	Overlap      string           // allow or skip
+	Paused       string           // why the schedule is paused; "" if it is not
+	SkippedSince *time.Time       // since when each run was skipped; nil if the latest was not
+	SkippedFor   domain.MessageID // the message that was unfinished at these times
 }
 
 const scheduleColumns = `
@@ -115,7 +115,7 @@ where s.name = $1`
 
 // Schedule returns one schedule.
 func (q *Queries) Schedule(ctx context.Context, name string) (Schedule, error) {
-	none := eventstore.NewError(eventstore.ScheduleNotFound, "There is no schedule %q.", name)
+	none := domain.NewError(domain.ScheduleNotFound, "There is no schedule %q.", name)
 	if request.CheckText("schedule", name) != nil {
 		return Schedule{}, none
 	}

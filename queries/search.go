@@ -3,7 +3,7 @@ package queries
 import (
 	"context"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/search"
 	"leat/queries/internal/stmt"
 )
@@ -18,6 +18,6 @@ func (q *Queries) Find(ctx context.Context, f FindFilter, progress func(Found)) 
 // PastMessages visits archived messages in the order in which they entered their channel, and returns the range of
 // positions read. q must have an archive. If an erasure rewrites an archive file during the read, it resumes after the
 // last visited message.
-func (q *Queries) PastMessages(ctx context.Context, f PastFilter, visit func(*PastMessage) error) (from, to eventstore.Position, err error) {
+func (q *Queries) PastMessages(ctx context.Context, f PastFilter, visit func(*PastMessage) error) (from, to domain.Position, err error) {
 	return search.PastMessages(ctx, q.log, f, visit)
 }

@@ -14,6 +14,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/queries"
@@ -70,11 +71,11 @@ func (b bench) declare(name string, spec commands.ChannelSpec) {
 	require.NoError(b.t, err)
 }
 
-func (b bench) publish(queue string, messages ...commands.Message) []eventstore.MessageID {
+func (b bench) publish(queue string, messages ...commands.Message) []domain.MessageID {
 	b.t.Helper()
 	result, err := b.broker.Publish(b.t.Context(), commands.PublishRequest{Channel: queue, Actor: "producer", Messages: messages})
 	require.NoError(b.t, err)
-	ids := make([]eventstore.MessageID, len(result.Messages))
+	ids := make([]domain.MessageID, len(result.Messages))
 	for i, m := range result.Messages {
 		ids[i] = m.MessageID
 	}
@@ -118,15 +119,15 @@ func (b bench) ack(queue string, receipts []string) {
 }
 
 // code returns the code of a refusal, or "" for any other result.
-func code(err error) eventstore.Code {
-	if e, ok := errors.AsType[*eventstore.Error](err); ok {
+func code(err error) domain.Code {
+	if e, ok := errors.AsType[*domain.Error](err); ok {
 		return e.Code
 	}
 	return ""
 }
 
-func ids(messages []queries.Message) []eventstore.MessageID {
-	list := make([]eventstore.MessageID, len(messages))
+func ids(messages []queries.Message) []domain.MessageID {
+	list := make([]domain.MessageID, len(messages))
 	for i, m := range messages {
 		list[i] = m.ID
 	}

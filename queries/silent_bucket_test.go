@@ -12,6 +12,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -40,7 +41,7 @@ func (b bench) continueIntoSilence() *atomic.Int64 {
 func TestKeptDeadLettersWhileTheBucketIsSilent_System(t *testing.T) {
 	const deadLetters = 300 // more than one step of a search finds
 	b := withSmallPartitions(t)
-	id := eventstore.MessageID(number(t, b.pool, fmt.Sprintf(`select min(leat.publish('q', 'x')) from generate_series(1, %d)`, deadLetters)))
+	id := domain.MessageID(number(t, b.pool, fmt.Sprintf(`select min(leat.publish('q', 'x')) from generate_series(1, %d)`, deadLetters)))
 	dropped := b.dropPartition()
 	b.exec(fmt.Sprintf(`select leat.nack('q', array[receipt], 'deadLetter') from leat.poll('q', %d)`, deadLetters))
 	requests := b.continueIntoSilence()

@@ -8,7 +8,7 @@ import (
 	"github.com/DataDog/sketches-go/ddsketch/store"
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/priority"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
@@ -416,8 +416,8 @@ type Activity struct {
 	Released            int64
 	InFlight            *int64     // messages that the consumer holds now; nil while the views are rebuilt
 	HeldSince           *time.Time // when the consumer received its oldest in-flight message
-	Connections         []eventstore.Connection
-	OldestMessageID     eventstore.MessageID // the first message that the consumer received at HeldSince
+	Connections         []domain.Connection
+	OldestMessageID     domain.MessageID // the first message that the consumer received at HeldSince
 }
 
 // hasConsumedSQL leaves out an operator who has only released the messages of a consumer, and the broker itself, which extends
@@ -482,7 +482,7 @@ type Failing struct {
 	Failures        int64  // attempts that failed
 	Dead            int64  // messages that became dead letters
 	FirstAt, LastAt time.Time
-	LastMessage     eventstore.MessageID
+	LastMessage     domain.MessageID
 }
 
 const topFailingKeysSQL = `-- queries.Failures

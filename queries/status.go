@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/stmt"
 )
 
@@ -14,14 +15,14 @@ import (
 type Status struct {
 	ServerVersion   string
 	Database        string
-	StartedAt       time.Time           // when the database server started
-	Now             time.Time           // by the server's clock
-	LastPosition    eventstore.Position // last value of the sequence that assigns log positions
-	SettledPosition eventstore.Position
-	SettledHolder   *eventstore.Holder  // the oldest open transaction that may have written to the log; nil if there is none
-	PartitionedTo   eventstore.Position // log table partitions exist for all positions below this
-	Checkpoint      eventstore.Position // position from which a rebuild would start; 0 if there is none
-	CheckpointAt    *time.Time          // time of the checkpoint from which a rebuild would start; nil if there is none
+	StartedAt       time.Time       // when the database server started
+	Now             time.Time       // by the server's clock
+	LastPosition    domain.Position // last value of the sequence that assigns log positions
+	SettledPosition domain.Position
+	SettledHolder   *eventstore.Holder // the oldest open transaction that may have written to the log; nil if there is none
+	PartitionedTo   domain.Position    // log table partitions exist for all positions below this
+	Checkpoint      domain.Position    // position from which a rebuild would start; 0 if there is none
+	CheckpointAt    *time.Time         // time of the checkpoint from which a rebuild would start; nil if there is none
 	ViewsAlive      bool
 	Rebuild         Progress           // progress of a running rebuild of the views
 	Backfills       []Backfill         // backfills that have not caught up
@@ -43,15 +44,15 @@ type Status struct {
 
 // Restored says when the broker last noticed that the database was restored.
 type Restored struct {
-	Position eventstore.Position // position of the log.restored event
+	Position domain.Position // position of the log.restored event
 	At       time.Time
 }
 
 // Copy says which copy of the log the database is.
 type Copy struct {
-	ID            string              // a failover keeps it, a restore or a branch draws a new one
-	Position      eventstore.Position // of the log.restored event with which the copy began; 0 for an original
-	NeedsTakeover bool                // the original may still be running
+	ID            string          // a failover keeps it, a restore or a branch draws a new one
+	Position      domain.Position // of the log.restored event with which the copy began; 0 for an original
+	NeedsTakeover bool            // the original may still be running
 	TakenOverAt   *time.Time
 }
 
@@ -164,7 +165,7 @@ order by b.id`
 func (q *Queries) Status(ctx context.Context) (Status, error) {
 	var (
 		s          Status
-		restored   *eventstore.Position
+		restored   *domain.Position
 		restoredAt *time.Time
 		which      Copy
 	)

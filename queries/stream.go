@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/streamlog"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
@@ -16,20 +17,20 @@ import (
 
 // StreamFilter selects messages of a stream.
 type StreamFilter struct {
-	Start   eventstore.Start
+	Start   domain.Start
 	Pattern eventstore.Pattern // routing key pattern
 	Limit   int                // 1 to MaxLimit; 0 is DefaultLimit
 }
 
 // StreamPage is a page of a stream.
 type StreamPage struct {
-	Epoch    eventstore.Position
-	First    eventstore.Offset // first offset in the stream
-	End      eventstore.Offset // offset of the next message that will be published
-	Messages []*eventstore.StreamMessage
+	Epoch    domain.Position
+	First    domain.Offset // first offset in the stream
+	End      domain.Offset // offset of the next message that will be published
+	Messages []*domain.StreamMessage
 	// Next is where the next page begins. The page may be empty although later messages
 	// match the pattern: read on until End.
-	Next eventstore.Offset
+	Next domain.Offset
 
 	Audited bool // the stream's policy asks for this read to be recorded, with commands.Broker.NoteRead
 }
@@ -45,11 +46,11 @@ from leat_core.find_start($1, $2, $3, $4, nullif($5::bigint, 0)) f`
 
 // streamBounds is a stream with its bounds, and the offset where reading begins.
 type streamBounds struct {
-	id       eventstore.ChannelID
-	epoch    eventstore.Position
-	first    eventstore.Offset
-	end      eventstore.Offset
-	readFrom eventstore.Offset
+	id       domain.ChannelID
+	epoch    domain.Position
+	first    domain.Offset
+	end      domain.Offset
+	readFrom domain.Offset
 	audited  bool
 }
 
@@ -73,10 +74,10 @@ func (q *Queries) StreamMessages(ctx context.Context, name string, f StreamFilte
 		}
 		// The read made no progress. Look the stream up again, to return offset_gone if retention has just removed the
 		// message. Otherwise the log lacks it, and the caller is told to retry.
-		if _, err := findStream(ctx, conn, name, eventstore.Start{Kind: eventstore.StartOffset, Offset: s.readFrom, Epoch: s.epoch}); err != nil {
+		if _, err := findStream(ctx, conn, name, domain.Start{Kind: domain.StartOffset, Offset: s.readFrom, Epoch: s.epoch}); err != nil {
 			return err
 		}
-		e := eventstore.NewError(eventstore.Busy, "The message at offset %d of stream %q cannot be read now; try again soon.", s.readFrom, name)
+		e := domain.NewError(domain.Busy, "The message at offset %d of stream %q cannot be read now; try again soon.", s.readFrom, name)
 		e.RetryAfter = time.Second
 		return e
 	})
@@ -90,7 +91,7 @@ func (p *StreamPage) fill(ctx context.Context, conn *pgx.Conn, s streamBounds, p
 		look = MaxLimit
 	}
 	cursor := streamlog.Cursor{Channel: s.id, Next: s.readFrom}
-	below := min(s.end, s.readFrom+eventstore.Offset(look))
+	below := min(s.end, s.readFrom+domain.Offset(look))
 	for room := request.PageBytes(ctx); cursor.Next < below && room > 0 && len(p.Messages) < limit; {
 		read, err := cursor.Read(ctx, conn, below, room)
 		if err != nil || len(read.Messages) == 0 {
@@ -108,7 +109,7 @@ func (p *StreamPage) fill(ctx context.Context, conn *pgx.Conn, s streamBounds, p
 }
 
 // addMatching adds messages that match the pattern, up to the limit.
-func (p *StreamPage) addMatching(messages []*eventstore.StreamMessage, pattern eventstore.Pattern, limit int) {
+func (p *StreamPage) addMatching(messages []*domain.StreamMessage, pattern eventstore.Pattern, limit int) {
 	for _, m := range messages {
 		if len(p.Messages) == limit {
 			return
@@ -121,14 +122,14 @@ func (p *StreamPage) addMatching(messages []*eventstore.StreamMessage, pattern e
 }
 
 // startKinds maps each StartKind to the kind argument of leat_core.find_start.
-var startKinds = map[eventstore.StartKind]string{
-	eventstore.StartLatest:   "latest",
-	eventstore.StartEarliest: "earliest",
-	eventstore.StartOffset:   "offset",
-	eventstore.StartTime:     "time",
+var startKinds = map[domain.StartKind]string{
+	domain.StartLatest:   "latest",
+	domain.StartEarliest: "earliest",
+	domain.StartOffset:   "offset",
+	domain.StartTime:     "time",
 }
 
-func findStream(ctx context.Context, tx stmt.Querier, name string, start eventstore.Start) (streamBounds, error) {
+func findStream(ctx context.Context, tx stmt.Querier, name string, start domain.Start) (streamBounds, error) {
 	if request.CheckText("stream", name) != nil {
 		return streamBounds{}, request.ChannelNotFound(name)
 	}

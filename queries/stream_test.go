@@ -12,6 +12,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -25,7 +26,7 @@ func (b bench) read(f queries.StreamFilter) queries.StreamPage {
 }
 
 // shown returns messages as "offset payload key".
-func shown(messages []*eventstore.StreamMessage) []string {
+func shown(messages []*domain.StreamMessage) []string {
 	var list []string
 	for _, m := range messages {
 		list = append(list, fmt.Sprintf("%d %s %s", m.Offset, m.Payload, m.RoutingKey))
@@ -33,8 +34,8 @@ func shown(messages []*eventstore.StreamMessage) []string {
 	return list
 }
 
-func from(offset eventstore.Offset) eventstore.Start {
-	return eventstore.Start{Kind: eventstore.StartOffset, Offset: offset}
+func from(offset domain.Offset) domain.Start {
+	return domain.Start{Kind: domain.StartOffset, Offset: offset}
 }
 
 func pattern(t testing.TB, text string) eventstore.Pattern {
@@ -70,24 +71,24 @@ func TestStreamMessages(t *testing.T) {
 	add("x", "e")
 	add("s", "e")
 
-	page := b.read(queries.StreamFilter{Start: eventstore.Start{Kind: eventstore.StartEarliest}})
+	page := b.read(queries.StreamFilter{Start: domain.Start{Kind: domain.StartEarliest}})
 	require.Equal(t, want, shown(page.Messages))
 	require.EqualValues(t, len(want), page.End)
 	require.Equal(t, page.End, page.Next)
 	for _, m := range page.Messages {
 		require.Equal(t, "text/plain", m.ContentType)
 		require.JSONEq(t, `{"h":1}`, string(m.Headers))
-		require.Equal(t, m.MessageID == m.OriginMessageID, slices.Contains([]eventstore.Offset{0, 5, 6, 10}, m.Offset))
+		require.Equal(t, m.MessageID == m.OriginMessageID, slices.Contains([]domain.Offset{0, 5, 6, 10}, m.Offset))
 	}
 	for start := range len(want) + 1 {
 		for limit := 1; limit <= len(want); limit++ {
-			page := b.read(queries.StreamFilter{Start: from(eventstore.Offset(start)), Limit: limit})
+			page := b.read(queries.StreamFilter{Start: from(domain.Offset(start)), Limit: limit})
 			end := min(start+limit, len(want))
 			require.Equal(t, append([]string(nil), want[start:end]...), shown(page.Messages), "%d %d", start, limit)
 			require.EqualValues(t, end, page.Next)
 		}
 	}
-	page = b.read(queries.StreamFilter{Start: eventstore.Start{Kind: eventstore.StartTime, Time: published}})
+	page = b.read(queries.StreamFilter{Start: domain.Start{Kind: domain.StartTime, Time: published}})
 	require.Equal(t, want[9:], shown(page.Messages))
 	page = b.read(queries.StreamFilter{})
 	require.Empty(t, page.Messages)
@@ -107,30 +108,30 @@ func TestStreamMessagesRefused(t *testing.T) {
 	b.declare("s", commands.ChannelSpec{Kind: spec.Stream})
 	b.declare("q", commands.ChannelSpec{})
 	b.publish("s", numbered(3)...)
-	refused := func(stream string, start eventstore.Start) *eventstore.Error {
+	refused := func(stream string, start domain.Start) *domain.Error {
 		_, err := b.StreamMessages(t.Context(), stream, queries.StreamFilter{Start: start})
-		e, ok := errors.AsType[*eventstore.Error](err)
+		e, ok := errors.AsType[*domain.Error](err)
 		require.True(t, ok, err)
 		return e
 	}
 	page := b.read(queries.StreamFilter{Start: from(3)})
 	for _, c := range []struct {
-		start  eventstore.Start
-		code   eventstore.Code
-		resume eventstore.Offset
+		start  domain.Start
+		code   domain.Code
+		resume domain.Offset
 	}{
-		{from(4), eventstore.OffsetAhead, 3},
-		{eventstore.Start{Kind: eventstore.StartOffset, Offset: 1, Epoch: page.Epoch + 1}, eventstore.EpochChanged, 0},
+		{from(4), domain.OffsetAhead, 3},
+		{domain.Start{Kind: domain.StartOffset, Offset: 1, Epoch: page.Epoch + 1}, domain.EpochChanged, 0},
 	} {
 		e := refused("s", c.start)
 		require.Equal(t, c.code, e.Code)
-		require.Equal(t, &eventstore.StreamPosition{Epoch: page.Epoch, Offset: c.resume}, e.Resume)
+		require.Equal(t, &domain.StreamPosition{Epoch: page.Epoch, Offset: c.resume}, e.Resume)
 	}
 	for _, stream := range []string{"q", "none", "\x00"} {
-		require.Equal(t, eventstore.ChannelNotFound, refused(stream, eventstore.Start{}).Code)
+		require.Equal(t, domain.ChannelNotFound, refused(stream, domain.Start{}).Code)
 	}
 	_, err := b.StreamMessages(t.Context(), "s", queries.StreamFilter{Limit: queries.MaxLimit + 1})
-	require.Equal(t, eventstore.InvalidField, code(err))
+	require.Equal(t, domain.InvalidField, code(err))
 }
 
 // A page is limited by the total size of its payloads.
@@ -186,7 +187,7 @@ func TestStreamStory(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, queries.Streamed, m.State)
 	require.EqualValues(t, 1, *m.Offset)
-	kinds := func(id eventstore.MessageID) (list []eventstore.Kind) {
+	kinds := func(id domain.MessageID) (list []domain.Kind) {
 		h, _, err := b.History(t.Context(), id, queries.HistoryFilter{})
 		require.NoError(t, err)
 		for _, e := range h.Events {
@@ -194,14 +195,14 @@ func TestStreamStory(t *testing.T) {
 		}
 		return list
 	}
-	require.Equal(t, []eventstore.Kind{eventstore.MessagePublished, eventstore.MessageRouted}, kinds(direct[1]))
+	require.Equal(t, []domain.Kind{eventstore.MessagePublished, eventstore.MessageRouted}, kinds(direct[1]))
 	for i, copied := range page.Messages {
 		m, err := b.Message(t.Context(), copied.MessageID)
 		require.NoError(t, err)
 		require.Equal(t, queries.Streamed, m.State)
 		require.Equal(t, copied.Offset, *m.Offset)
 		require.Equal(t, origins[i], m.OriginID)
-		require.Equal(t, []eventstore.Kind{eventstore.MessageCopied}, kinds(copied.MessageID))
+		require.Equal(t, []domain.Kind{eventstore.MessageCopied}, kinds(copied.MessageID))
 	}
 	l, err := b.Lineage(t.Context(), page.Messages[0].MessageID, queries.LineageFilter{})
 	require.NoError(t, err)
@@ -232,7 +233,7 @@ func BenchmarkStreamPage(t *testing.B) {
 		b.publish("s", numbered(queries.MaxLimit)...)
 	}
 	for n := 0; t.Loop(); n++ {
-		page := b.read(queries.StreamFilter{Start: from(eventstore.Offset(n % pages * queries.MaxLimit)), Limit: queries.MaxLimit})
+		page := b.read(queries.StreamFilter{Start: from(domain.Offset(n % pages * queries.MaxLimit)), Limit: queries.MaxLimit})
 		require.Len(t, page.Messages, queries.MaxLimit)
 	}
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
@@ -19,10 +19,10 @@ const edgesPerChannel = 4
 // TopologyFilter selects the starting channels of a topology graph, which then follows their links upstream and
 // downstream.
 type TopologyFilter struct {
-	Channels []eventstore.ChannelID // the channels that the graph may include; nil selects all
-	Search   string                 // part of the name, in any case; "" selects all
-	Around   string                 // a whole name; "" selects all
-	Limit    int                    // maximum channels: 1 to MaxLimit; 0 is DefaultLimit
+	Channels []domain.ChannelID // the channels that the graph may include; nil selects all
+	Search   string             // part of the name, in any case; "" selects all
+	Around   string             // a whole name; "" selects all
+	Limit    int                // maximum channels: 1 to MaxLimit; 0 is DefaultLimit
 }
 
 // Edge stands for all links from one channel to another, or for the forwarding of dead letters.
@@ -32,8 +32,8 @@ type Edge struct {
 	Match          string // type of the first link's match
 	Pattern        *string
 	Enabled        bool // at least one of the links is enabled
-	SourceID       eventstore.ChannelID
-	TargetID       eventstore.ChannelID
+	SourceID       domain.ChannelID
+	TargetID       domain.ChannelID
 }
 
 // Topology is a part of the graph of channels. Channels without an edge are not in the graph.
@@ -90,7 +90,7 @@ func (q *Queries) Topology(ctx context.Context, f TopologyFilter) (Topology, err
 	slices.SortFunc(seeds, func(a, b *channelNode) int {
 		return cmp.Or(cmp.Compare(unmatchedLength(a.name, search), unmatchedLength(b.name, search)), cmp.Compare(a.name, b.name))
 	})
-	chosen := channelSelection{limit: limit, ids: []eventstore.ChannelID{}}
+	chosen := channelSelection{limit: limit, ids: []domain.ChannelID{}}
 	topology := Topology{Complete: chosen.walkBreadthFirst(seeds), Total: len(graph), Hidden: map[string]int{}}
 	for _, e := range edges {
 		switch from, to := graph[e.SourceID].chosen, graph[e.TargetID].chosen; {
@@ -117,16 +117,16 @@ func unmatchedLength(name, search string) int {
 
 // channelNode is a channel in the graph. Its arrays have an element for each direction: downstream, and upstream.
 type channelNode struct {
-	id                   eventstore.ChannelID
+	id                   domain.ChannelID
 	name                 string
 	neighborsByDirection [2][]*channelNode
 	reachedByDirection   [2]bool
 	chosen               bool
 }
 
-func graphOf(edges []Edge) map[eventstore.ChannelID]*channelNode {
-	graph := map[eventstore.ChannelID]*channelNode{}
-	at := func(id eventstore.ChannelID, name string) *channelNode {
+func graphOf(edges []Edge) map[domain.ChannelID]*channelNode {
+	graph := map[domain.ChannelID]*channelNode{}
+	at := func(id domain.ChannelID, name string) *channelNode {
 		if graph[id] == nil {
 			graph[id] = &channelNode{id: id, name: name}
 		}
@@ -143,7 +143,7 @@ func graphOf(edges []Edge) map[eventstore.ChannelID]*channelNode {
 // channelSelection collects channels until there are too many of them, or of the edges between them.
 type channelSelection struct {
 	limit     int
-	ids       []eventstore.ChannelID
+	ids       []domain.ChannelID
 	edgeCount int
 }
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/stmt"
 )
 
@@ -34,13 +34,13 @@ where t.generation = (select p.generation from leat.projections p where p.name =
   and t.channel_id between coalesce($1::integer, 0) and coalesce($1, 2147483647)`
 
 // Totals returns the counters of one channel, or of all channels for "". Channels without messages are omitted.
-func (q *Queries) Totals(ctx context.Context, channel string) (map[eventstore.ChannelID]Totals, error) {
+func (q *Queries) Totals(ctx context.Context, channel string) (map[domain.ChannelID]Totals, error) {
 	id, err := q.optionalChannelID(ctx, channel)
 	if err != nil {
 		return nil, stmt.Wrap(err, "read totals")
 	}
-	all := map[eventstore.ChannelID]Totals{}
-	_, err = stmt.Collect(ctx, q.pool, func(row pgx.CollectableRow) (of eventstore.ChannelID, err error) {
+	all := map[domain.ChannelID]Totals{}
+	_, err = stmt.Collect(ctx, q.pool, func(row pgx.CollectableRow) (of domain.ChannelID, err error) {
 		var t Totals
 		err = row.Scan(&of, &t.Published, &t.Delivered, &t.Acked, &t.Expired, &t.Outlived, &t.DeadLettered, &t.Processed, &t.ProcessingSeconds, &t.Failed)
 		all[of] = t

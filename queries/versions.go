@@ -10,7 +10,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries/internal/request"
@@ -38,7 +37,7 @@ type KeyFilter struct {
 type KeyPage struct {
 	Version  int64 // the key's current version; 0 if it is new
 	First    int64 // the lowest version that retention has not removed
-	Messages []*eventstore.StreamMessage
+	Messages []*domain.StreamMessage
 	Next     int64 // From of the next page; 0 on the last one
 	// Gaps lists the versions within this page's range that have no message, in the same order as Messages.
 	Gaps []domain.KeyGap
@@ -133,8 +132,8 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 
 // KeyHead is a key with its last message, which is nil if retention has removed it.
 type KeyHead struct {
-	eventstore.KeyVersion
-	Message *eventstore.StreamMessage
+	domain.KeyVersion
+	Message *domain.StreamMessage
 }
 
 // streamKeysSQL skips from key to key in the index. Each row has the key that follows it.
@@ -194,7 +193,7 @@ func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (k
 type streamKeyRow struct {
 	version, offset, id, origin pgtype.Int8
 	payload, headers            []byte
-	causes                      []eventstore.MessageID
+	causes                      []domain.MessageID
 	contentType                 pgtype.Text
 	at                          pgtype.Timestamptz
 }
@@ -204,13 +203,13 @@ func (r *streamKeyRow) scanTargets() []any {
 }
 
 // message returns the row's message, or nil if the log no longer has it.
-func (r *streamKeyRow) message(key string) *eventstore.StreamMessage {
+func (r *streamKeyRow) message(key string) *domain.StreamMessage {
 	if !r.offset.Valid || !r.at.Valid {
 		return nil
 	}
-	return &eventstore.StreamMessage{
-		RoutingKey: key, Version: r.version.Int64, Offset: eventstore.Offset(r.offset.Int64),
-		MessageID: eventstore.MessageID(r.id.Int64), OriginMessageID: eventstore.MessageID(cmp.Or(r.origin.Int64, r.id.Int64)),
+	return &domain.StreamMessage{
+		RoutingKey: key, Version: r.version.Int64, Offset: domain.Offset(r.offset.Int64),
+		MessageID: domain.MessageID(r.id.Int64), OriginMessageID: domain.MessageID(cmp.Or(r.origin.Int64, r.id.Int64)),
 		Payload: r.payload, ContentType: r.contentType.String, Headers: r.headers, PublishedAt: r.at.Time, CausedBy: slices.Clone(r.causes),
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
@@ -17,7 +16,7 @@ select leat_core.key_version_at($1, $2, $3, $4)`
 
 func (q *Queries) keyPageAsOf(ctx context.Context, stream, key string, f KeyFilter, limit int) (KeyPage, error) {
 	var (
-		position *eventstore.Position
+		position *domain.Position
 		at       *time.Time
 		version  int64
 	)
@@ -43,7 +42,7 @@ func (q *Queries) keyPageAsOf(ctx context.Context, stream, key string, f KeyFilt
 
 // undatedVersion returns a note if the page's version has no message, which alone could date it.
 func (q *Queries) undatedVersion(ctx context.Context, stream, key string, page *KeyPage) ([]spec.Omission, error) {
-	isLast := func(m *eventstore.StreamMessage) bool { return m.Version == page.Version }
+	isLast := func(m *domain.StreamMessage) bool { return m.Version == page.Version }
 	if page.Version == 0 || slices.ContainsFunc(page.Messages, isLast) {
 		return nil, nil
 	}
@@ -64,7 +63,7 @@ func (p *KeyPage) endAt(version int64) {
 	if p.Next > version {
 		p.Next = 0
 	}
-	p.Messages = slices.DeleteFunc(p.Messages, func(m *eventstore.StreamMessage) bool { return m.Version > version })
+	p.Messages = slices.DeleteFunc(p.Messages, func(m *domain.StreamMessage) bool { return m.Version > version })
 	p.Gaps = slices.DeleteFunc(p.Gaps, func(gap domain.KeyGap) bool { return gap.From > version })
 	for i := range p.Gaps {
 		p.Gaps[i].To = min(p.Gaps[i].To, version)

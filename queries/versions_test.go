@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -50,7 +50,7 @@ func TestPagesOfAKeyStayTheSameWhenPartitionsClose_Long(t *testing.T) {
 			b.sql(`insert into leat.spent_versions select s.highest, s.highest + 2, c.id, leat_core.key_pseudonym(c.id, $1)
 				from leat.channels c, leat_core.key_state(c.id, $1) s where c.name = 's'`, key)
 		case step%25 == 10:
-			erase(commands.EraseRequest{IDs: []eventstore.MessageID{b.publish("s", m, m)[random.IntN(2)]}})
+			erase(commands.EraseRequest{IDs: []domain.MessageID{b.publish("s", m, m)[random.IntN(2)]}})
 		case random.IntN(8) == 0:
 			b.publish("in", m)
 		default:

@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -13,7 +13,7 @@ import (
 type VHost struct {
 	spec.VHostSpec
 	Name     string
-	Revision eventstore.Position // position of its latest change
+	Revision domain.Position // position of its latest change
 }
 
 const vhostsSQL = `-- queries.vhosts

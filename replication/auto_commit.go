@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -22,7 +22,7 @@ func (s *Subscription) enableAutoCommit() {
 
 // handledUpTo returns the offset to which acks allow a partition's cursor to advance. Once all deliveries are acked,
 // that includes messages that were skipped for this subscriber. The caller holds mu.
-func (s *Subscription) handledUpTo(sh *assignedPartition) eventstore.Offset {
+func (s *Subscription) handledUpTo(sh *assignedPartition) domain.Offset {
 	read := max(sh.resumeOffset, s.next)
 	if max(sh.ackedUpTo, sh.committedUpTo) >= sh.sentUpTo {
 		return read
@@ -130,7 +130,7 @@ func (c *committer) storeWithRetry(ctx context.Context, batch []*offsetCommit) (
 		for _, v := range verdicts {
 			if one := batch[v.Item-1]; v.Code == "" {
 				stored = append(stored, one)
-			} else if v.Code == eventstore.Busy && one.lastOffset != renewOnlyOffset {
+			} else if v.Code == domain.Busy && one.lastOffset != renewOnlyOffset {
 				busy = append(busy, one)
 			}
 		}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -25,7 +25,7 @@ func TestAutomaticCommits(t *testing.T) {
 		return n
 	}
 	const cursor, commits = `select min(next_offset) from leat.point_cursors where name = 'p'`, `select count(*) from leat.events where kind = 'point.committed'`
-	subscribe := func(request eventstore.SubscribeRequest) (*replication.Subscription, eventstore.StreamBatch) {
+	subscribe := func(request domain.SubscribeRequest) (*replication.Subscription, domain.StreamBatch) {
 		request.Start = from(0)
 		sub := s.subscribe(hub, request)
 		sub.Subscribed().AutoCommit()
@@ -34,7 +34,7 @@ func TestAutomaticCommits(t *testing.T) {
 		return sub, batch
 	}
 
-	sub, batch := subscribe(eventstore.SubscribeRequest{Point: "p", Pattern: "a"}) // the pattern matches offsets 0, 4, … 20
+	sub, batch := subscribe(domain.SubscribeRequest{Point: "p", Pattern: "a"}) // the pattern matches offsets 0, 4, … 20
 	require.Len(t, batch.Messages, 6)
 	require.NoError(t, points.Tend(ctx))
 	require.Zero(t, number(cursor), "a delivery is no commit")
@@ -49,12 +49,12 @@ func TestAutomaticCommits(t *testing.T) {
 	require.Equal(t, 9, number(cursor), "a waiter at this broker")
 
 	require.NoError(t, sub.Ack(none, 12))
-	sub, _ = subscribe(eventstore.SubscribeRequest{Point: "p", Pattern: "a"})
+	sub, _ = subscribe(domain.SubscribeRequest{Point: "p", Pattern: "a"})
 	require.EqualValues(t, 13, sub.Subscribed().Next.Offset, "a reader that takes over")
 
 	run(t, func(ctx context.Context) error { points.ServeWaiters(ctx); return nil })
 	// A broker looks for waiters only for a second after an ack, because the periodic flush has stored it by then.
-	keepAcking := func(offset eventstore.Offset) (stop func()) {
+	keepAcking := func(offset domain.Offset) (stop func()) {
 		require.NoError(t, sub.Ack(none, offset))
 		return run(t, func(ctx context.Context) (err error) {
 			for pause(ctx, 100); ctx.Err() == nil && err == nil; pause(ctx, 100) {
@@ -71,7 +71,7 @@ func TestAutomaticCommits(t *testing.T) {
 	stop()
 
 	// A member of a group leaves, with one partition acked.
-	member, batch := subscribe(eventstore.SubscribeRequest{Point: "g", Partitions: 2})
+	member, batch := subscribe(domain.SubscribeRequest{Point: "g", Partitions: 2})
 	if batch.Assigned {
 		batch, _ = next(ctx, member)
 	}
@@ -84,7 +84,7 @@ func TestAutomaticCommits(t *testing.T) {
 	require.Equal(t, 22, number(`select sum(next_offset) from leat.point_cursors where name = 'g'`))
 
 	// An ack cannot undo a reset.
-	sub, _ = subscribe(eventstore.SubscribeRequest{Point: "r"})
+	sub, _ = subscribe(domain.SubscribeRequest{Point: "r"})
 	require.NoError(t, other.Reset(ctx, "", "s", "r", from(1)))
 	require.NoError(t, sub.Ack(none, 21))
 	points.Flush(ctx, "s", "r")

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // partitionReserveTime is how long a free partition is reserved for members that have few partitions.
@@ -15,9 +16,9 @@ const partitionReserveTime = 2 * maintenanceInterval
 // partitionsToTake returns the partitions that a group member should take, or request from their owners, to balance the group.
 // Members claim partitions for themselves, because any other member may be dead. The newest lease of the most loaded
 // members moves first, so that a member that stood in for a slow one keeps its original partitions.
-func partitionsToTake(member eventstore.Position, cursors []cursorState) (wanted []cursorState) {
+func partitionsToTake(member domain.Position, cursors []cursorState) (wanted []cursorState) {
 	cursors = slices.Clone(cursors)
-	held := map[eventstore.Position]int{member: 0}
+	held := map[domain.Position]int{member: 0}
 	for i, c := range cursors {
 		if c.Left < 0 && c.Owner != member {
 			cursors[i].Owner = 0
@@ -58,7 +59,7 @@ func partitionsToTake(member eventstore.Position, cursors []cursorState) (wanted
 }
 
 // successorOrOwner returns the next reader of a partition, or 0 if it has none.
-func (c cursorState) successorOrOwner() eventstore.Position { return cmp.Or(c.Successor, c.Owner) }
+func (c cursorState) successorOrOwner() domain.Position { return cmp.Or(c.Successor, c.Owner) }
 
 const acquirePartitionsSQL = `-- replication.acquirePartitions
 with held as materialized (
@@ -161,21 +162,21 @@ type unackedOffsets struct {
 	bytes int          // sum of sizes
 }
 
-type offsetRun struct{ first, last eventstore.Offset }
+type offsetRun struct{ first, last domain.Offset }
 
 type offsetSize struct {
-	offset eventstore.Offset
+	offset domain.Offset
 	bytes  int
 }
 
 // addSize counts the bytes of a delivered message.
-func (b *unackedOffsets) addSize(offset eventstore.Offset, bytes int) {
+func (b *unackedOffsets) addSize(offset domain.Offset, bytes int) {
 	b.sizes = append(b.sizes, offsetSize{offset, bytes})
 	b.bytes += bytes
 }
 
 // add adds a delivered message.
-func (b *unackedOffsets) add(offset eventstore.Offset) {
+func (b *unackedOffsets) add(offset domain.Offset) {
 	b.count++
 	if n := len(b.runs); n > 0 && b.runs[n-1].last == offset-1 {
 		b.runs[n-1].last = offset
@@ -185,7 +186,7 @@ func (b *unackedOffsets) add(offset eventstore.Offset) {
 }
 
 // ack removes all offsets up to and including offset. It reports whether there were any.
-func (b *unackedOffsets) ack(offset eventstore.Offset) bool {
+func (b *unackedOffsets) ack(offset domain.Offset) bool {
 	for len(b.sizes) > 0 && b.sizes[0].offset <= offset {
 		b.bytes -= b.sizes[0].bytes
 		b.sizes = b.sizes[1:]

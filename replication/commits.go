@@ -9,7 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -17,7 +17,7 @@ const (
 	// everyPartition is the partition number of a commit for all partitions.
 	everyPartition = -1
 	// renewOnlyOffset is the offset of a commit that only renews a lease.
-	renewOnlyOffset eventstore.Offset = -1
+	renewOnlyOffset domain.Offset = -1
 	// maxCommitsPerFlush is the maximum number of commits per transaction.
 	maxCommitsPerFlush = 10_000
 	// flushTimeout is the timeout of one flush attempt.
@@ -48,18 +48,18 @@ type committer struct {
 
 // offsetCommit is the progress of one caller in one partition, or in all partitions.
 type offsetCommit struct {
-	channel    eventstore.ChannelID
+	channel    domain.ChannelID
 	stream     string // for error messages
 	point      string
 	partition  int
-	lastOffset eventstore.Offset   // the last processed offset
-	epoch      eventstore.Position // expected epoch of the stream; 0: any
-	leaseID    eventstore.Position // the reader's lease; 0 for an operator's commit
+	lastOffset domain.Offset   // the last processed offset
+	epoch      domain.Position // expected epoch of the stream; 0: any
+	leaseID    domain.Position // the reader's lease; 0 for an operator's commit
 	actor      string
 
-	pointGeneration eventstore.Position // the point's generation when the message was delivered; 0: any
-	subscriptionID  eventstore.Position // the subscription that got the message; 0: any
-	minCursorOffset eventstore.Offset   // the commit counts only if the cursor has reached this offset
+	pointGeneration domain.Position // the point's generation when the message was delivered; 0: any
+	subscriptionID  domain.Position // the subscription that got the message; 0: any
+	minCursorOffset domain.Offset   // the commit counts only if the cursor has reached this offset
 
 	done        chan struct{}
 	err         error
@@ -127,7 +127,7 @@ func (c *committer) flushAll() {
 
 // isTemporary reports whether an error is temporary, so that the same commits may succeed later.
 func isTemporary(err error) bool {
-	e, ok := errors.AsType[*eventstore.Error](err)
+	e, ok := errors.AsType[*domain.Error](err)
 	return ok && e.Code.Temporary()
 }
 
@@ -212,7 +212,7 @@ func (c *committer) flush(batch []*offsetCommit) error {
 	for _, v := range verdicts {
 		one := batch[v.Item-1]
 		switch v.Code {
-		case eventstore.Busy:
+		case domain.Busy:
 			busy = append(busy, one)
 			one.busyBackoff = supervise.Backoff{Min: minBusyBackoff, Max: maxBusyBackoff}.Next(one.busyBackoff)
 			pause = min(pause, one.busyBackoff)
@@ -236,9 +236,9 @@ from leat_core.commit_points($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) c`
 // commitResult is the result of one commit.
 type commitResult struct {
 	Item   int
-	Code   eventstore.Code // "": committed; busy: not decided yet
-	Epoch  eventstore.Position
-	Resume eventstore.Offset
+	Code   domain.Code // "": committed; busy: not decided yet
+	Epoch  domain.Position
+	Resume domain.Offset
 }
 
 // execBatch runs the statement for a batch of commits. The parameters have Go types that pgx
@@ -284,40 +284,40 @@ func nullIfZero[T comparable](v T) *T {
 
 // rejectionError returns the error for a refused commit.
 func (c *offsetCommit) rejectionError(v commitResult) error {
-	e := eventstore.NewError(v.Code, "%s", "")
-	resume := &eventstore.StreamPosition{Epoch: v.Epoch, Offset: v.Resume}
+	e := domain.NewError(v.Code, "%s", "")
+	resume := &domain.StreamPosition{Epoch: v.Epoch, Offset: v.Resume}
 	switch v.Code {
-	case eventstore.ChannelNotFound:
+	case domain.ChannelNotFound:
 		e.Message = "Stream " + c.stream + " was deleted."
-	case eventstore.PointNotFound:
+	case domain.PointNotFound:
 		e.Message = "Stream " + c.stream + " has no point " + c.point + "."
-	case eventstore.EpochChanged:
+	case domain.EpochChanged:
 		e.Message = "Stream " + c.stream + " was deleted and declared again, or its database was restored: its epoch is " +
 			v.Epoch.String() + ", not " + c.epoch.String() + "."
 		e.Resume = resume
-	case eventstore.OffsetAhead:
+	case domain.OffsetAhead:
 		e.Message = "Stream " + c.stream + " ends before offset " + v.Resume.String() + "; " + c.lastOffset.String() + " is ahead."
 		e.Resume = resume
-	case eventstore.CommitBehind:
+	case domain.CommitBehind:
 		e.Message = "Point " + c.point + " is at offset " + v.Resume.String() + " already, and " + c.lastOffset.String() +
 			" lies before it: only a reset moves it back."
 		e.Resume = resume
-	case eventstore.PointMoved:
+	case domain.PointMoved:
 		return pointMovedError(c.point)
-	case eventstore.PointTaken:
+	case domain.PointTaken:
 		return pointTakenError(c.point)
 	default:
-		e.Code = eventstore.Internal
+		e.Code = domain.Internal
 		e.Message = "The point cannot be committed: " + string(v.Code)
 	}
 	return e
 }
 
 func pointMovedError(point string) error {
-	return eventstore.NewError(eventstore.PointMoved,
+	return domain.NewError(domain.PointMoved,
 		"Point %s was reset or changed: connect again to read from its offset.", point)
 }
 
 func pointTakenError(point string) error {
-	return eventstore.NewError(eventstore.PointTaken, "Another consumer reads with point %s now.", point)
+	return domain.NewError(domain.PointTaken, "Another consumer reads with point %s now.", point)
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Messages 1, 2 and 3 are committed, so the subscription continues at 4. A delivery
@@ -21,20 +21,20 @@ func TestOnlyCommitsAdvanceAPoint(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
 	l.publish(20)
-	m := l.join(eventstore.SubscribeRequest{Start: eventstore.Start{Kind: eventstore.StartTime, Time: time.Now().Add(-time.Hour)}})
+	m := l.join(domain.SubscribeRequest{Start: domain.Start{Kind: domain.StartTime, Time: time.Now().Add(-time.Hour)}})
 	require.False(t, m.Resumed())
 	require.EqualValues(t, 0, nextOf(t, m))
 	m.Forget() // simulate a broker that is killed before it commits
 	l.publish(20)
 
-	m = l.join(eventstore.SubscribeRequest{Start: latest})
+	m = l.join(domain.SubscribeRequest{Start: latest})
 	require.True(t, m.Resumed())
 	require.EqualValues(t, 0, nextOf(t, m), "not the time, and not what the request says")
-	for _, last := range []eventstore.Offset{1, 2, 3} {
-		require.NoError(t, m.Commit(ctx, map[int]eventstore.Offset{0: last}))
+	for _, last := range []domain.Offset{1, 2, 3} {
+		require.NoError(t, m.Commit(ctx, map[int]domain.Offset{0: last}))
 	}
 	m.Forget()
-	m = l.join(eventstore.SubscribeRequest{Start: earliest})
+	m = l.join(domain.SubscribeRequest{Start: earliest})
 	require.EqualValues(t, 4, nextOf(t, m))
 	require.Equal(t, []string{
 		`point.created {"next": 0, "point": "p", "partitions": 1}`, `point.committed {"point": "p", "offset": 1}`,
@@ -48,10 +48,10 @@ func TestStoredPositionBeatsStart(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
 	l.publish(5)
-	require.EqualValues(t, 5, nextOf(t, l.join(eventstore.SubscribeRequest{})))
+	require.EqualValues(t, 5, nextOf(t, l.join(domain.SubscribeRequest{})))
 	l.publish(5)
-	for _, start := range []eventstore.Start{earliest, latest, at(9), at(1 << 40)} {
-		require.EqualValues(t, 5, nextOf(t, l.join(eventstore.SubscribeRequest{Start: start})))
+	for _, start := range []domain.Start{earliest, latest, at(9), at(1 << 40)} {
+		require.EqualValues(t, 5, nextOf(t, l.join(domain.SubscribeRequest{Start: start})))
 	}
 }
 
@@ -62,10 +62,10 @@ func TestCommitIsMonotonic(t *testing.T) {
 	l.declare("p", earliest)
 	require.NoError(t, l.commit(4))
 	require.NoError(t, l.commit(4), "the same again")
-	require.EqualValues(t, 5, refusal(t, eventstore.CommitBehind, l.commit(3)).Resume.Offset)
+	require.EqualValues(t, 5, refusal(t, domain.CommitBehind, l.commit(3)).Resume.Offset)
 	require.NoError(t, l.commit(9), "the last one there is")
 	require.NoError(t, l.Reset(ctx, "test", "s", "p", at(2)))
-	require.Equal(t, []eventstore.Offset{2}, l.positions("p"))
+	require.Equal(t, []domain.Offset{2}, l.positions("p"))
 	require.NoError(t, l.commit(2))
 	require.Equal(t, []string{
 		`point.created {"next": 0, "point": "p", "partitions": 1}`, `point.committed {"point": "p", "offset": 4}`,
@@ -95,10 +95,10 @@ func TestCommitsCoalesce(t *testing.T) {
 	var group sync.WaitGroup
 	l.holdFlush(&group)
 	for i := range points {
-		for offset := range eventstore.Offset(commits) {
+		for offset := range domain.Offset(commits) {
 			group.Go(func() {
-				err := l.Commit(ctx, "test", "s", name(i), none, eventstore.StreamPosition{Offset: offset})
-				if err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.CommitBehind}) {
+				err := l.Commit(ctx, "test", "s", name(i), none, domain.StreamPosition{Offset: offset})
+				if err != nil && !errors.Is(err, &domain.Error{Code: domain.CommitBehind}) {
 					l.t.Error(err)
 				}
 			})
@@ -109,7 +109,7 @@ func TestCommitsCoalesce(t *testing.T) {
 	group.Wait()
 	require.Less(t, len(l.events()), points*4)
 	for i := range points {
-		require.Equal(t, []eventstore.Offset{commits}, l.positions(name(i)))
+		require.Equal(t, []domain.Offset{commits}, l.positions(name(i)))
 	}
 	l.verify()
 }
@@ -135,7 +135,7 @@ func TestFailedFlushIsTriedAgain(t *testing.T) {
 		create trigger fail before update on leat.point_cursors for each row execute function leat.fail()`)
 	require.NoError(t, err)
 	require.NoError(t, l.commit(3))
-	require.Equal(t, []eventstore.Offset{4}, l.positions("p"))
+	require.Equal(t, []domain.Offset{4}, l.positions("p"))
 	require.NoError(t, l.commit(4))
 
 	// No caller waits for this commit, so the committer gives up, and the others succeed.
@@ -146,12 +146,12 @@ func TestFailedFlushIsTriedAgain(t *testing.T) {
 	require.NoError(t, err)
 	short, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
 	defer cancel()
-	err = l.Commit(short, "test", "s", "p", none, eventstore.StreamPosition{Offset: 5})
+	err = l.Commit(short, "test", "s", "p", none, domain.StreamPosition{Offset: 5})
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	_, err = l.pool.Exec(ctx, `drop trigger fail on leat.point_cursors`)
 	require.NoError(t, err)
 	require.NoError(t, l.commit(6))
-	require.Equal(t, []eventstore.Offset{7}, l.positions("p"))
+	require.Equal(t, []domain.Offset{7}, l.positions("p"))
 }
 
 // One invalid commit does not prevent the others.
@@ -174,7 +174,7 @@ func TestCommitThatFailsAlone(t *testing.T) {
 	fine, broken := make([]error, 10), make([]error, 10)
 	for i := range fine {
 		group.Go(func() { fine[i] = l.commit(9) })
-		group.Go(func() { broken[i] = l.Commit(ctx, "test", "s", "broken", none, eventstore.StreamPosition{Offset: 9}) })
+		group.Go(func() { broken[i] = l.Commit(ctx, "test", "s", "broken", none, domain.StreamPosition{Offset: 9}) })
 	}
 	require.Eventually(t, func() bool { return l.Waiting() >= 15 }, timeout, time.Millisecond)
 	require.NoError(t, tx.Rollback(ctx))
@@ -196,11 +196,11 @@ func TestNoCommitOfUncommittedOffset(t *testing.T) {
 	require.NoError(t, err)
 	_, err = tx.Exec(ctx, `update leat.stream_heads set next_offset = next_offset + 5`)
 	require.NoError(t, err)
-	require.EqualValues(t, 3, refusal(t, eventstore.OffsetAhead, l.commit(3)).Resume.Offset)
+	require.EqualValues(t, 3, refusal(t, domain.OffsetAhead, l.commit(3)).Resume.Offset)
 	require.NoError(t, l.commit(2))
 	require.NoError(t, tx.Rollback(ctx))
-	refused(t, eventstore.OffsetAhead, l.commit(3))
-	require.Equal(t, []eventstore.Offset{3}, l.positions("p"))
+	refused(t, domain.OffsetAhead, l.commit(3))
+	require.Equal(t, []domain.Offset{3}, l.positions("p"))
 }
 
 // Committing an offset must not get more expensive while a long-running transaction prevents PostgreSQL from removing
@@ -234,7 +234,7 @@ func TestCommitsUnderHeldHorizon_Cost(t *testing.T) { // not parallel: it counts
 	end $$`)
 	require.NoError(t, err)
 	require.Less(t, pages(1999), first+30)
-	require.Equal(t, []eventstore.Offset{2000}, l.positions("p"))
+	require.Equal(t, []domain.Offset{2000}, l.positions("p"))
 }
 
 // A commit to a nonexistent partition of an existing point fails with point_taken, not point_not_found.
@@ -243,8 +243,8 @@ func TestCommitOfNoPartition(t *testing.T) {
 	l := newLab(t)
 	l.publish(1)
 	l.declare("p", earliest)
-	err := l.Commit(ctx, "test", "s", "p", eventstore.Lease{Partition: 9, Generation: 1 << 40}, eventstore.StreamPosition{})
-	refused(t, eventstore.PointTaken, err)
+	err := l.Commit(ctx, "test", "s", "p", domain.Lease{Partition: 9, Generation: 1 << 40}, domain.StreamPosition{})
+	refused(t, domain.PointTaken, err)
 }
 
 // holdFlush sends a commit that waits for the lock of the cursors. All later commits gather

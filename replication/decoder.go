@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // decoder reads the output of a PostgreSQL plugin. All its messages are committed, because
@@ -24,8 +24,8 @@ type messageSink interface {
 	Transaction(id xid)
 	// Within tells the receiver whether the decoder is inside a transaction, so that more rows will follow.
 	Within(transaction bool)
-	Message(channel eventstore.ChannelID, message *eventstore.StreamMessage)
-	Batch(channel eventstore.ChannelID, first eventstore.Offset, n int)
+	Message(channel domain.ChannelID, message *domain.StreamMessage)
+	Batch(channel domain.ChannelID, first domain.Offset, n int)
 }
 
 // The names of the output plugins that have a decoder.
@@ -48,18 +48,18 @@ func newDecoder(plugin string) (decoder, error) {
 // streamLogRow is a row of the log that has a stream offset. Its bytes are valid until decode
 // returns.
 type streamLogRow struct {
-	channel         eventstore.ChannelID
-	offset          eventstore.Offset
-	position        eventstore.Position
+	channel         domain.ChannelID
+	offset          domain.Offset
+	position        domain.Position
 	at              time.Time
 	key             []byte
 	contentType     []byte // empty means application/json
 	headers         []byte // empty means {}
 	payload         []byte
 	version         int64
-	causes          []eventstore.MessageID
-	origin          eventstore.MessageID // the original of a copy; 0 if the message is its own origin
-	routedCopyCount int                  // number of routed copies that this log row holds; -1 if it holds a published message
+	causes          []domain.MessageID
+	origin          domain.MessageID // the original of a copy; 0 if the message is its own origin
+	routedCopyCount int              // number of routed copies that this log row holds; -1 if it holds a published message
 }
 
 // sendTo copies the row's content and gives it to the receiver.
@@ -68,9 +68,9 @@ func (r *streamLogRow) sendTo(to messageSink) {
 		to.Batch(r.channel, r.offset, r.routedCopyCount)
 		return
 	}
-	m := &eventstore.StreamMessage{
+	m := &domain.StreamMessage{
 		Offset:          r.offset,
-		MessageID:       eventstore.MessageID(r.position),
+		MessageID:       domain.MessageID(r.position),
 		OriginMessageID: r.origin,
 		RoutingKey:      string(r.key),
 		ContentType:     "application/json",

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/fuzztest"
 )
 
@@ -21,11 +21,11 @@ func (c *collector) Within(bool) {}
 
 func (c *collector) Transaction(xid) {}
 
-func (c *collector) Message(_ eventstore.ChannelID, m *eventstore.StreamMessage) {
+func (c *collector) Message(_ domain.ChannelID, m *domain.StreamMessage) {
 	c.bytes += len(m.Payload) + len(m.Headers) + len(m.RoutingKey)
 }
 
-func (c *collector) Batch(_ eventstore.ChannelID, _ eventstore.Offset, n int) {
+func (c *collector) Batch(_ domain.ChannelID, _ domain.Offset, n int) {
 	c.batches++
 	c.copies += n
 }

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/streamlog"
 )
 
@@ -13,19 +13,19 @@ import (
 // has this row, it has all earlier rows too. An older copy of the database or a promoted standby lacks the newest rows,
 // and reuses their offsets for other messages. Even the positions may be equal, but the timestamps differ.
 type deliveredRow struct {
-	offset         eventstore.Offset   // the message's offset
-	rowStartOffset eventstore.Offset   // the offset of the row's first message
-	position       eventstore.Position // the row's log position; 0 if subscribers have received nothing yet
+	offset         domain.Offset   // the message's offset
+	rowStartOffset domain.Offset   // the offset of the row's first message
+	position       domain.Position // the row's log position; 0 if subscribers have received nothing yet
 	at             time.Time
 }
 
 // deliveredRowOf identifies the log row of a message, for detecting lost commits. It returns the zero mark for a copy, which
 // has no row of its own.
-func deliveredRowOf(m *eventstore.StreamMessage) deliveredRow {
+func deliveredRowOf(m *domain.StreamMessage) deliveredRow {
 	if m.MessageID != m.OriginMessageID || m.PublishedAt.IsZero() {
 		return deliveredRow{}
 	}
-	return deliveredRow{m.Offset, m.Offset, eventstore.Position(m.MessageID), m.PublishedAt}
+	return deliveredRow{m.Offset, m.Offset, domain.Position(m.MessageID), m.PublishedAt}
 }
 
 // deliveredRowOfPage identifies the log row of a page's last message, for detecting lost commits.
@@ -74,15 +74,15 @@ func (h *Hub) failDivergedRing(ctx context.Context, r *ring, s streamState, m de
 	h.config.Logger.Error("a stream has lost committed messages, and other messages have their offsets: its subscriptions end",
 		"stream", s.name, "from", at, "known", m.offset, "end", s.end)
 	h.removeRing(r)
-	e := eventstore.NewError(eventstore.OffsetAhead,
+	e := domain.NewError(domain.OffsetAhead,
 		"The database has lost committed messages of the stream %q, and has other messages at their offsets, from %d on or earlier: a standby "+
 			"without them was promoted, or an earlier copy was restored. Read again from there, and check what happened to the lost messages.", s.name, at)
-	e.Resume = &eventstore.StreamPosition{Epoch: s.epoch, Offset: at}
+	e.Resume = &domain.StreamPosition{Epoch: s.epoch, Offset: at}
 	r.fail(e)
 }
 
 // firstDivergedOffset returns the first offset at which the ring buffer and the log differ, as far as it can read the log.
-func (h *Hub) firstDivergedOffset(ctx context.Context, r *ring, s streamState, m deliveredRow) eventstore.Offset {
+func (h *Hub) firstDivergedOffset(ctx context.Context, r *ring, s streamState, m deliveredRow) domain.Offset {
 	held := r.bufferedMessages()
 	if len(held) == 0 {
 		return m.offset
@@ -105,10 +105,10 @@ func (h *Hub) firstDivergedOffset(ctx context.Context, r *ring, s streamState, m
 }
 
 // bufferedMessages returns the messages of the ring up to the first empty slot.
-func (r *ring) bufferedMessages() []*eventstore.StreamMessage {
+func (r *ring) bufferedMessages() []*domain.StreamMessage {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	var held []*eventstore.StreamMessage
+	var held []*domain.StreamMessage
 	for o := r.base; o < r.readableEnd; o++ {
 		held = append(held, *r.slot(o))
 	}

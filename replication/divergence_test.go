@@ -8,14 +8,14 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
 
 // lose deletes the messages from an offset on, as in an earlier copy of the database. In
 // the same transaction, it appends n other messages.
-func (s *stream) lose(from eventstore.Offset, sql string, n int) {
+func (s *stream) lose(from domain.Offset, sql string, n int) {
 	s.t.Helper()
 	require.NoError(s.t, pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, `set local session_replication_role = replica`); err != nil { // a trigger forbids deletes in the log
@@ -32,7 +32,7 @@ func (s *stream) lose(from eventstore.Offset, sql string, n int) {
 		_, err := tx.Exec(ctx, sql, s.channel, n, keys, 0)
 		return err
 	}))
-	s.next = from + eventstore.Offset(n)
+	s.next = from + domain.Offset(n)
 }
 
 // If a database lacks delivered messages, and has others at their offsets, the
@@ -44,23 +44,23 @@ func TestReplacedCommitsAreDetected(t *testing.T) {
 			t.Parallel()
 			hub, s := pointsHub(t)
 			s.commit(sql, 7)
-			early := s.subscribe(hub, eventstore.SubscribeRequest{Start: from(0), Window: 2})
+			early := s.subscribe(hub, domain.SubscribeRequest{Start: from(0), Window: 2})
 			read(t, early).until(2)
-			late := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
+			late := read(t, s.subscribe(hub, domain.SubscribeRequest{}))
 			s.commit(sql, 2)
 			s.commit(sql, 3)
 			late.until(12)
-			point := s.subscribe(hub, eventstore.SubscribeRequest{Point: "p", Start: from(0)})
+			point := s.subscribe(hub, domain.SubscribeRequest{Point: "p", Start: from(0)})
 			read(t, point).until(12)
 			hub.Interrupted()
 			s.lose(9, sql, 20)
 			hub.Live()
-			requireCode(t, ended(t, late.sub), eventstore.OffsetAhead, s.at(9))
-			requireCode(t, ended(t, early), eventstore.OffsetAhead, s.at(2))
-			requireCode(t, point.Commit(ctx, none, *s.at(11)), eventstore.OffsetAhead, s.at(9))
-			requireCode(t, ended(t, point), eventstore.OffsetAhead, s.at(9))
+			requireCode(t, ended(t, late.sub), domain.OffsetAhead, s.at(9))
+			requireCode(t, ended(t, early), domain.OffsetAhead, s.at(2))
+			requireCode(t, point.Commit(ctx, none, *s.at(11)), domain.OffsetAhead, s.at(9))
+			requireCode(t, ended(t, point), domain.OffsetAhead, s.at(9))
 
-			again := read(t, s.subscribe(hub, eventstore.SubscribeRequest{Start: from(9)}))
+			again := read(t, s.subscribe(hub, domain.SubscribeRequest{Start: from(9)}))
 			again.until(29)
 			s.commit(sql, 1)
 			again.until(30)
@@ -73,18 +73,18 @@ func TestReplacedCommitsAreDetected(t *testing.T) {
 func TestReplacedCommitsAreDetectedWithoutTail(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
-	r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
+	r := read(t, s.subscribe(hub, domain.SubscribeRequest{}))
 	s.append(12)
 	r.until(12)
 	s.lose(5, write, 7) // replace them with equally many messages
-	requireCode(t, ended(t, r.sub), eventstore.OffsetAhead, s.at(5))
+	requireCode(t, ended(t, r.sub), domain.OffsetAhead, s.at(5))
 }
 
 // Neither retention nor a database outage is mistaken for lost commits.
 func TestNothingReplaced(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
-	r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
+	r := read(t, s.subscribe(hub, domain.SubscribeRequest{}))
 	for range 3 {
 		s.append(5)
 		r.until(s.next)
@@ -116,7 +116,7 @@ func TestEarlierCopyIsDetected_System(t *testing.T) {
 
 	tl := startTail(t, pool, server.URL(), func(c *replication.TailConfig) { c.Sink = hub })
 	require.Eventually(t, func() bool { return tl.State().Slot != "" && pool.Ping(ctx) == nil }, timeout, soon)
-	r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
+	r := read(t, s.subscribe(hub, domain.SubscribeRequest{}))
 	s.append(5)
 	r.until(15)
 	server.Kill()
@@ -125,8 +125,8 @@ func TestEarlierCopyIsDetected_System(t *testing.T) {
 	require.NoError(t, server.Restart(ctx))
 	require.Eventually(t, func() bool { return pool.Ping(ctx) == nil }, timeout, soon)
 	s.append(20) // writes offsets 10 to 29, which extend past the reader's position
-	require.Equal(t, eventstore.Offset(30), ask[eventstore.Offset](t, pool, `select next_offset from leat.stream_heads where channel_id = $1`, s.channel))
+	require.Equal(t, domain.Offset(30), ask[domain.Offset](t, pool, `select next_offset from leat.stream_heads where channel_id = $1`, s.channel))
 	err = ended(t, r.sub)
-	requireCode(t, err, eventstore.OffsetAhead, s.at(10))
+	requireCode(t, err, domain.OffsetAhead, s.at(10))
 	require.ErrorContains(t, err, "has other messages at their offsets, from 10 on")
 }

@@ -5,7 +5,7 @@ import (
 	"context"
 	"maps"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // pointStatements returns the statements for points.
@@ -26,13 +26,13 @@ var PartitionOf = partitionOf
 // Next.
 type Member struct {
 	*membership
-	by map[int]eventstore.Position
+	by map[int]domain.Position
 }
 
 // Join exports join.
-func (p *Points) Join(ctx context.Context, r eventstore.SubscribeRequest) (Member, error) {
+func (p *Points) Join(ctx context.Context, r domain.SubscribeRequest) (Member, error) {
 	m, err := p.join(ctx, r)
-	member := Member{m, map[int]eventstore.Position{}}
+	member := Member{m, map[int]domain.Position{}}
 	if err == nil {
 		member.Leases()
 	}
@@ -40,25 +40,25 @@ func (p *Points) Join(ctx context.Context, r eventstore.SubscribeRequest) (Membe
 }
 
 // By returns a copy of the member that uses the given leases, which it held earlier.
-func (m Member) By(leases map[int]eventstore.Position) Member { return Member{m.membership, leases} }
+func (m Member) By(leases map[int]domain.Position) Member { return Member{m.membership, leases} }
 
 // Joined returns the member's number.
-func (m Member) Joined() eventstore.Position { return m.memberNumber }
+func (m Member) Joined() domain.Position { return m.memberNumber }
 
 // Resumed reports whether the point existed before.
 func (m Member) Resumed() bool { return m.pointExisted }
 
 // Epoch returns the epoch of the stream.
-func (m Member) Epoch() eventstore.Position { return m.epoch }
+func (m Member) Epoch() domain.Position { return m.epoch }
 
 // Name returns the member's name.
 func (m Member) Name() string { return m.memberName }
 
 // Next returns the next offset of each partition. The reader gives up the partitions that
 // the member has lost.
-func (m Member) Next() (map[int]eventstore.Offset, error) {
+func (m Member) Next() (map[int]domain.Offset, error) {
 	held, err := m.readableLeases()
-	next := map[int]eventstore.Offset{}
+	next := map[int]domain.Offset{}
 	clear(m.by)
 	for p, l := range held {
 		next[p], m.by[p] = l.nextOffset, l.id
@@ -70,13 +70,13 @@ func (m Member) Next() (map[int]eventstore.Offset, error) {
 }
 
 // Leases returns the leases with which the member may read, by partition.
-func (m Member) Leases() map[int]eventstore.Position {
+func (m Member) Leases() map[int]domain.Position {
 	_, _ = m.Next() // there are no leases after the end of the membership
 	return maps.Clone(m.by)
 }
 
 // Held returns the leases from the last call of Next.
-func (m Member) Held() map[int]eventstore.Position { return maps.Clone(m.by) }
+func (m Member) Held() map[int]domain.Position { return maps.Clone(m.by) }
 
 // IsAlive exports hasFreshLeases.
 func (m Member) IsAlive() bool { return m.hasFreshLeases() }
@@ -86,16 +86,16 @@ func (m Member) Changed() <-chan struct{} { return m.changeSignal() }
 
 // Commit commits several partitions at the same time. It returns the error of one of them,
 // and the others are committed.
-func (m Member) Commit(ctx context.Context, lasts map[int]eventstore.Offset) error {
+func (m Member) Commit(ctx context.Context, lasts map[int]domain.Offset) error {
 	return m.CommitAt(ctx, 0, lasts)
 }
 
 // CommitAt commits offsets for several partitions concurrently, expecting the given stream epoch.
-func (m Member) CommitAt(ctx context.Context, epoch eventstore.Position, lasts map[int]eventstore.Offset) error {
+func (m Member) CommitAt(ctx context.Context, epoch domain.Position, lasts map[int]domain.Offset) error {
 	errs := make(chan error, len(lasts))
 	for p, last := range lasts {
 		go func() {
-			errs <- m.commit(ctx, p, cmp.Or(m.by[p], -1), eventstore.StreamPosition{Epoch: epoch, Offset: last})
+			errs <- m.commit(ctx, p, cmp.Or(m.by[p], -1), domain.StreamPosition{Epoch: epoch, Offset: last})
 		}()
 	}
 	var err error

@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/streamlog"
 )
 
@@ -16,8 +16,8 @@ func Statements() []string {
 
 // ReadPages reads a stream from the table, and returns the number of pages.
 func ReadPages(
-	ctx context.Context, pool *pgxpool.Pool, channel eventstore.ChannelID, from, below eventstore.Offset, span int64, bytes int,
-) (messages []*eventstore.StreamMessage, pages int, err error) {
+	ctx context.Context, pool *pgxpool.Pool, channel domain.ChannelID, from, below domain.Offset, span int64, bytes int,
+) (messages []*domain.StreamMessage, pages int, err error) {
 	c := streamlog.Cursor{Channel: channel, Next: from, Span: span}
 	for c.Next < below {
 		p, err := readPage(ctx, pool, &c, below, bytes)
@@ -34,7 +34,7 @@ func ReadPages(
 func (h *Hub) Held() (rings, pages int64) { return h.ringsBytes.Load(), int64(h.readBudget.Used()) }
 
 // Poll polls the state of a stream once, as Run does every second.
-func (h *Hub) Poll(ctx context.Context, channel eventstore.ChannelID) error {
+func (h *Hub) Poll(ctx context.Context, channel domain.ChannelID) error {
 	return h.pollStreams(ctx, []int32{int32(channel)})
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 	"leat/eventstore/streamlog"
 	"leat/eventstore/supervise"
@@ -27,7 +28,7 @@ type pageResult struct {
 }
 
 // ensurePageRead starts reading a page that ends before an offset, unless a read is running.
-func (s *Subscription) ensurePageRead(below eventstore.Offset) {
+func (s *Subscription) ensurePageRead(below domain.Offset) {
 	if !s.pageReadRunning {
 		s.pageReadRunning = true
 		s.startPageRead(s.pageCursor, below)
@@ -76,7 +77,7 @@ func (s *Subscription) advancePage() error {
 }
 
 // readPageWithRetry reads a page. It retries until the database responds and has the rows.
-func (s *Subscription) readPageWithRetry(ctx context.Context, c streamlog.Cursor, below eventstore.Offset) {
+func (s *Subscription) readPageWithRetry(ctx context.Context, c streamlog.Cursor, below domain.Offset) {
 	defer s.hub.pageReads.end()
 	var pause time.Duration
 	for ctx.Err() == nil {
@@ -107,7 +108,7 @@ func (s *Subscription) readPageWithRetry(ctx context.Context, c streamlog.Cursor
 }
 
 // readInTurn reads as much as the read budget allows, and charges it.
-func (s *Subscription) readInTurn(ctx context.Context, c streamlog.Cursor, below eventstore.Offset, memory *readbudget.Hold) *pageResult {
+func (s *Subscription) readInTurn(ctx context.Context, c streamlog.Cursor, below domain.Offset, memory *readbudget.Hold) *pageResult {
 	result := &pageResult{cursor: c, memory: memory}
 	memory.OnReclaimed(s.markReclaimed)
 	if shared, _, _ := s.ring.read(c.Next, 1); len(shared) > 0 { // Next reports an error of the ring
@@ -118,7 +119,7 @@ func (s *Subscription) readInTurn(ctx context.Context, c streamlog.Cursor, below
 	}
 	result.hubGeneration, _ = s.hub.tailState()
 	bytes := min(memory.PageBytes(), maxPageBytes)
-	below = min(below, c.Next+eventstore.Offset(bytes/minMessageBytes))
+	below = min(below, c.Next+domain.Offset(bytes/minMessageBytes))
 	result.page, result.err = s.readPage(ctx, &result.cursor, below, bytes)
 	memory.Add(pageMemory(result.page))
 	return result
@@ -126,12 +127,12 @@ func (s *Subscription) readInTurn(ctx context.Context, c streamlog.Cursor, below
 
 // isRetryableReadError reports whether the same read may succeed later.
 func isRetryableReadError(err error) bool {
-	e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err))
+	e, ok := errors.AsType[*domain.Error](eventstore.FromPg(err))
 	return ok && e.RetryAfter > 0
 }
 
 // readPage reads once. It returns no messages if the log table lacks them, as it may after a failover.
-func (s *Subscription) readPage(ctx context.Context, c *streamlog.Cursor, below eventstore.Offset, bytes int) (streamlog.Page, error) {
+func (s *Subscription) readPage(ctx context.Context, c *streamlog.Cursor, below domain.Offset, bytes int) (streamlog.Page, error) {
 	select {
 	case <-ctx.Done():
 		return streamlog.Page{}, ctx.Err()
@@ -160,7 +161,7 @@ func (s *Subscription) readPage(ctx context.Context, c *streamlog.Cursor, below 
 }
 
 // readPage reads a page on any connection.
-func readPage(ctx context.Context, pool *pgxpool.Pool, c *streamlog.Cursor, below eventstore.Offset, bytes int) (streamlog.Page, error) {
+func readPage(ctx context.Context, pool *pgxpool.Pool, c *streamlog.Cursor, below domain.Offset, bytes int) (streamlog.Page, error) {
 	conn, err := pool.Acquire(ctx)
 	if err != nil {
 		return streamlog.Page{}, err

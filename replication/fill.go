@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/streamlog"
 	"leat/eventstore/supervise"
 )
@@ -23,7 +24,7 @@ var (
 )
 
 // Poke reports that channels have new messages. A hub with a WAL tail does not need it.
-func (h *Hub) Poke(channels ...eventstore.ChannelID) {
+func (h *Hub) Poke(channels ...domain.ChannelID) {
 	h.mu.Lock()
 	some := false
 	for _, id := range channels {
@@ -43,7 +44,7 @@ func (h *Hub) Poke(channels ...eventstore.ChannelID) {
 }
 
 // Closed reports that a stream was closed. Without this, its subscribers learn it within a second.
-func (h *Hub) Closed(channel eventstore.ChannelID) {
+func (h *Hub) Closed(channel domain.ChannelID) {
 	h.mu.Lock()
 	read := h.rings[channel] != nil
 	if read {
@@ -124,7 +125,7 @@ func (h *Hub) pollStreams(ctx context.Context, channels []int32) error {
 	rings := make([]*ring, len(channels))
 	marks := make([]deliveredRow, len(channels))
 	for i, id := range channels {
-		if r := h.ringOf(eventstore.ChannelID(id)); r != nil {
+		if r := h.ringOf(domain.ChannelID(id)); r != nil {
 			rings[i] = r
 			marks[i] = r.lastDeliveredRow()
 			r.matchedDatabase = false
@@ -138,7 +139,7 @@ func (h *Hub) pollStreams(ctx context.Context, channels []int32) error {
 		h.invalidateRings()
 		return err
 	}
-	byChannel := make(map[eventstore.ChannelID]streamState, len(states))
+	byChannel := make(map[domain.ChannelID]streamState, len(states))
 	for _, s := range states {
 		byChannel[s.channel] = s
 	}
@@ -182,7 +183,7 @@ select (select greatest(max(e.position), $1, leat_core.active_from() - 1) from l
 // evictStaleMessages empties the ring buffers after an erasure or after messages were assigned versions, because the cached
 // messages may be stale. Subscriptions then read the log table until new messages arrive.
 func (h *Hub) evictStaleMessages(ctx context.Context) error {
-	var erased, indexed eventstore.Position
+	var erased, indexed domain.Position
 	if err := h.config.Pool.QueryRow(ctx, lastInvalidationsSQL, h.lastErasedEvent, h.lastIndexedEvent).Scan(&erased, &indexed); err != nil || erased == h.lastErasedEvent && indexed == h.lastIndexedEvent {
 		return err
 	}
@@ -208,7 +209,7 @@ func (h *Hub) invalidateRings() {
 	h.connectionGeneration++
 }
 
-func (h *Hub) ringOf(channel eventstore.ChannelID) *ring {
+func (h *Hub) ringOf(channel domain.ChannelID) *ring {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.rings[channel]

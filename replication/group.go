@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -173,19 +173,19 @@ order by a.n, o.partition`
 
 // cursorState is a partition as it is in the database.
 type cursorState struct {
-	Item       int                 // index of the requested point
-	Gone       bool                // the stream was deleted
-	Generation eventstore.Position // the point's generation; 0 if the point does not exist
-	Paused     string              // why the point is paused
-	Pattern    string              // the key pattern of its readers
+	Item       int             // index of the requested point
+	Gone       bool            // the stream was deleted
+	Generation domain.Position // the point's generation; 0 if the point does not exist
+	Paused     string          // why the point is paused
+	Pattern    string          // the key pattern of its readers
 	Partition  int
-	Next       eventstore.Offset
-	Lease      eventstore.Position
-	Left       time.Duration       // remaining time of the lease
-	Idle       bool                // the broker's heartbeat keeps the lease alive
-	Owner      eventstore.Position // the owner's member number; 0 without an owner
-	Member     string              // the name of the owner
-	Successor  eventstore.Position // the number of the member that waits for the partition
+	Next       domain.Offset
+	Lease      domain.Position
+	Left       time.Duration   // remaining time of the lease
+	Idle       bool            // the broker's heartbeat keeps the lease alive
+	Owner      domain.Position // the owner's member number; 0 without an owner
+	Member     string          // the name of the owner
+	Successor  domain.Position // the number of the member that waits for the partition
 }
 
 // refreshMembers updates the members with the state of their points in the database.
@@ -195,7 +195,7 @@ func (p *Points) refreshMembers(ctx context.Context, members, leaving []*members
 		return nil
 	}
 	type point struct {
-		channel eventstore.ChannelID
+		channel domain.ChannelID
 		name    string
 	}
 	items := map[point]int{}

@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -21,8 +21,8 @@ import (
 // partition.
 type life struct {
 	name      string
-	committed []eventstore.Offset // committed offset of each partition before this subscription began
-	delivered [][]eventstore.Offset
+	committed []domain.Offset // committed offset of each partition before this subscription began
+	delivered [][]domain.Offset
 }
 
 // churn is a group with two brokers, whose members join, leave and crash.
@@ -30,29 +30,29 @@ type churn struct {
 	lab
 	hubs       []*replication.Hub
 	partitions int
-	end        eventstore.Offset
+	end        domain.Offset
 
 	mu    sync.Mutex
 	lives []*life
 }
 
 func (c *churn) done() bool {
-	return !slices.ContainsFunc(c.positions("p"), func(next eventstore.Offset) bool { return next < c.end })
+	return !slices.ContainsFunc(c.positions("p"), func(next domain.Offset) bool { return next < c.end })
 }
 
 // live runs one member, from its subscription to its end.
 func (c *churn) live(name string, random *rand.Rand) error {
-	one := &life{name: name, committed: c.positions("p"), delivered: make([][]eventstore.Offset, c.partitions)}
+	one := &life{name: name, committed: c.positions("p"), delivered: make([][]domain.Offset, c.partitions)}
 	c.mu.Lock()
 	c.lives = append(c.lives, one)
 	c.mu.Unlock()
-	sub, err := c.hubs[random.IntN(len(c.hubs))].Subscribe(ctx, eventstore.SubscribeRequest{
+	sub, err := c.hubs[random.IntN(len(c.hubs))].Subscribe(ctx, domain.SubscribeRequest{
 		Stream: "s", Point: "p", Member: name, Window: 50 + random.IntN(200),
 	})
 	if err != nil {
 		return err
 	}
-	lasts := map[eventstore.Lease]eventstore.Offset{}
+	lasts := map[domain.Lease]domain.Offset{}
 	for range 5 + random.IntN(25) {
 		batch, err := sub.Next(ctx, 50*time.Millisecond)
 		if err != nil {
@@ -67,8 +67,8 @@ func (c *churn) live(name string, random *rand.Rand) error {
 			continue
 		}
 		for by, last := range lasts {
-			err = sub.Commit(ctx, by, eventstore.StreamPosition{Offset: last})
-			if err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.PointTaken}) {
+			err = sub.Commit(ctx, by, domain.StreamPosition{Offset: last})
+			if err != nil && !errors.Is(err, &domain.Error{Code: domain.PointTaken}) {
 				return fmt.Errorf("%s commits %d: %w", name, last, err)
 			}
 			delete(lasts, by)
@@ -84,27 +84,27 @@ func (c *churn) live(name string, random *rand.Rand) error {
 
 // commits returns the last offsets of a partition's commits from the log. The log does not
 // show which member made a commit, because members of a broker share events.
-func (c *churn) commits(partition int) []eventstore.Offset {
+func (c *churn) commits(partition int) []domain.Offset {
 	c.t.Helper()
 	rows, err := c.pool.Query(ctx, `
 		select (e.data -> 'positions' ->> $1)::bigint from leat.events e
 		where e.kind = 'point.committed' and e.data -> 'positions' ? $1 order by e.position`, fmt.Sprint(partition))
 	require.NoError(c.t, err)
-	lasts, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.Offset])
+	lasts, err := pgx.CollectRows(rows, pgx.RowTo[domain.Offset])
 	require.NoError(c.t, err)
 	return lasts
 }
 
 // check compares the commits of a partition with the deliveries: a single member received
 // all messages of a commit, in order.
-func (c *churn) check(partition int, messages []eventstore.Offset) {
+func (c *churn) check(partition int, messages []domain.Offset) {
 	c.t.Helper()
 	for _, one := range c.lives {
 		for _, offset := range one.delivered[partition] {
 			require.GreaterOrEqual(c.t, offset, one.committed[partition], "%s got what was committed before", one.name)
 		}
 	}
-	next := eventstore.Offset(0)
+	next := domain.Offset(0)
 	for _, last := range c.commits(partition) {
 		require.GreaterOrEqual(c.t, last, next, "partition %d goes back", partition)
 		from, _ := slices.BinarySearch(messages, next)
@@ -118,7 +118,7 @@ func (c *churn) check(partition int, messages []eventstore.Offset) {
 }
 
 // had reports whether the member received these messages one after another.
-func (o *life) had(partition int, messages []eventstore.Offset) bool {
+func (o *life) had(partition int, messages []domain.Offset) bool {
 	if len(messages) == 0 {
 		return true
 	}
@@ -128,7 +128,7 @@ func (o *life) had(partition int, messages []eventstore.Offset) bool {
 }
 
 // lastIndex returns the last index of an offset.
-func lastIndex(list []eventstore.Offset, offset eventstore.Offset) int {
+func lastIndex(list []domain.Offset, offset domain.Offset) int {
 	for i, o := range slices.Backward(list) {
 		if o == offset {
 			return i
@@ -144,13 +144,13 @@ func TestG7GroupOverBrokers_Long(t *testing.T) {
 	const partitions, keys = 8, 500
 	messages := dbtest.Rounds(2_000, 10_000)
 	l := newLab(t)
-	c := &churn{lab: l, partitions: partitions, end: eventstore.Offset(messages)}
+	c := &churn{lab: l, partitions: partitions, end: domain.Offset(messages)}
 	for _, broker := range []lab{l.running(t), l.another().running(t)} {
 		c.hubs = append(c.hubs, startHub(t, replication.HubConfig{Pool: l.pool, Points: broker.Points}))
 	}
 	l.declareGroup(partitions)
-	byPartition := make([][]eventstore.Offset, partitions)
-	for offset := range eventstore.Offset(messages) {
+	byPartition := make([][]domain.Offset, partitions)
+	for offset := range domain.Offset(messages) {
 		p := replication.PartitionOf(fmt.Sprint(int(offset)*7919%keys), partitions)
 		byPartition[p] = append(byPartition[p], offset)
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -92,7 +92,7 @@ func TestGroupShares_Long(t *testing.T) {
 			delete(members, leaves)
 		} else {
 			name := fmt.Sprintf("m%02d", i)
-			members[name] = []lab{l, other}[i%2].join(eventstore.SubscribeRequest{Partitions: partitions, Member: name, Actor: "client-" + name})
+			members[name] = []lab{l, other}[i%2].join(domain.SubscribeRequest{Partitions: partitions, Member: name, Actor: "client-" + name})
 		}
 		var after map[int]string
 		require.Eventually(t, func() bool {
@@ -139,7 +139,7 @@ func TestGroupNameGivenTwice(t *testing.T) {
 	l := newLab(t).running(t)
 	other := l.another().running(t)
 	l.publish(10)
-	begin := eventstore.SubscribeRequest{Partitions: 4, Start: earliest}
+	begin := domain.SubscribeRequest{Partitions: 4, Start: earliest}
 	begin.Member = "a"
 	first := l.join(begin)
 	begin.Member = "b"
@@ -147,13 +147,13 @@ func TestGroupNameGivenTwice(t *testing.T) {
 	require.Eventually(t, func() bool { return len(first.Leases()) == 2 && len(neighbour.Leases()) == 2 }, timeout, time.Millisecond)
 	begin.Member = "a"
 	second := other.join(begin)
-	refused(t, eventstore.PointTaken, ends(t, first))
-	refused(t, eventstore.PointTaken, first.Commit(ctx, map[int]eventstore.Offset{0: 1}))
+	refused(t, domain.PointTaken, ends(t, first))
+	refused(t, domain.PointTaken, first.Commit(ctx, map[int]domain.Offset{0: 1}))
 	first.Leave()
 	require.Len(t, second.Leases(), 2)
 	require.Len(t, neighbour.Leases(), 2)
 	for p := range second.Leases() {
-		require.NoError(t, second.Commit(ctx, map[int]eventstore.Offset{p: 3}))
+		require.NoError(t, second.Commit(ctx, map[int]domain.Offset{p: 3}))
 	}
 	require.Equal(t, map[string]int{"a": 2, "b": 2}, counts(l.shares()))
 }
@@ -163,36 +163,36 @@ func TestGroupRefuses(t *testing.T) {
 	l := newLab(t).running(t)
 	l.publish(10)
 	join := func(point string, partitions int) error {
-		_, err := l.Join(ctx, eventstore.SubscribeRequest{Stream: "s", Point: point, Partitions: partitions, Start: earliest})
+		_, err := l.Join(ctx, domain.SubscribeRequest{Stream: "s", Point: point, Partitions: partitions, Start: earliest})
 		return err
 	}
 	require.NoError(t, join("p", 4))
 	require.NoError(t, join("p", 4), "another member")
 	require.NoError(t, join("p", 0), "and one that does not say how many there are")
 	require.NoError(t, join("alone", 0))
-	refused(t, eventstore.PointConflict, join("p", 5))
-	refused(t, eventstore.PointConflict, join("p", 3))
-	refused(t, eventstore.PointConflict, join("p", 8))
+	refused(t, domain.PointConflict, join("p", 5))
+	refused(t, domain.PointConflict, join("p", 3))
+	refused(t, domain.PointConflict, join("p", 8))
 	require.NoError(t, join("p", 2), "the point may have been split since this member was written")
-	refused(t, eventstore.PointConflict, join("alone", 4))
-	refused(t, eventstore.InvalidField, join("many", 65))
-	refused(t, eventstore.InvalidField, join("few", -1))
-	_, err := l.Join(ctx, eventstore.SubscribeRequest{Stream: "s", Point: "p", Member: "\xff"})
-	refused(t, eventstore.InvalidField, err)
+	refused(t, domain.PointConflict, join("alone", 4))
+	refused(t, domain.InvalidField, join("many", 65))
+	refused(t, domain.InvalidField, join("few", -1))
+	_, err := l.Join(ctx, domain.SubscribeRequest{Stream: "s", Point: "p", Member: "\xff"})
+	refused(t, domain.InvalidField, err)
 	// A commit for all partitions moves those that are behind. If there are none, the
 	// commit is refused.
-	m := l.join(eventstore.SubscribeRequest{Point: "q", Partitions: 3, Start: earliest})
-	require.NoError(t, m.Commit(ctx, map[int]eventstore.Offset{0: 6, 1: 2}))
-	commit := func(offset eventstore.Offset) error {
-		return l.Commit(ctx, "test", "s", "q", none, eventstore.StreamPosition{Offset: offset})
+	m := l.join(domain.SubscribeRequest{Point: "q", Partitions: 3, Start: earliest})
+	require.NoError(t, m.Commit(ctx, map[int]domain.Offset{0: 6, 1: 2}))
+	commit := func(offset domain.Offset) error {
+		return l.Commit(ctx, "test", "s", "q", none, domain.StreamPosition{Offset: offset})
 	}
 	require.NoError(t, commit(4))
-	require.Equal(t, []eventstore.Offset{7, 5, 5}, l.positions("q"))
-	refusal := refusal(t, eventstore.CommitBehind, commit(3))
+	require.Equal(t, []domain.Offset{7, 5, 5}, l.positions("q"))
+	refusal := refusal(t, domain.CommitBehind, commit(3))
 	require.EqualValues(t, 5, refusal.Resume.Offset)
 	require.Contains(t, l.events(), `point.committed {"point": "q", "positions": {"1": 4, "2": 4}}`)
 	require.NoError(t, l.Reset(ctx, "", "s", "q", at(1)))
-	require.Equal(t, []eventstore.Offset{1, 1, 1}, l.positions("q"))
+	require.Equal(t, []domain.Offset{1, 1, 1}, l.positions("q"))
 	l.verify()
 }
 
@@ -203,8 +203,8 @@ func TestG7GroupHandOver(t *testing.T) {
 	t.Parallel()
 	l := newLab(t).running(t)
 	l.publish(10)
-	first := l.join(eventstore.SubscribeRequest{Partitions: 2, Start: earliest, Member: "a"})
-	second := l.another().running(t).join(eventstore.SubscribeRequest{Member: "b"})
+	first := l.join(domain.SubscribeRequest{Partitions: 2, Start: earliest, Member: "a"})
+	second := l.another().running(t).join(domain.SubscribeRequest{Member: "b"})
 	select {
 	case <-first.Changed():
 	case <-time.After(timeout):
@@ -212,7 +212,7 @@ func TestG7GroupHandOver(t *testing.T) {
 	}
 	require.Never(t, func() bool { return len(second.Leases()) > 0 }, 2500*time.Millisecond, 10*time.Millisecond)
 	require.Equal(t, map[int]string{0: "a", 1: "a"}, l.shares())
-	require.NoError(t, first.Commit(ctx, map[int]eventstore.Offset{0: 5, 1: 5}))
+	require.NoError(t, first.Commit(ctx, map[int]domain.Offset{0: 5, 1: 5}))
 	before := first.Held()
 
 	kept, err := first.Next()
@@ -224,8 +224,8 @@ func TestG7GroupHandOver(t *testing.T) {
 	for p := range next {
 		require.NotContains(t, kept, p)
 		require.EqualValues(t, 6, next[p], "behind the last commit")
-		require.NoError(t, second.Commit(ctx, map[int]eventstore.Offset{p: 7}))
-		refused(t, eventstore.PointTaken, first.By(before).Commit(ctx, map[int]eventstore.Offset{0: 8, 1: 8}))
+		require.NoError(t, second.Commit(ctx, map[int]domain.Offset{p: 7}))
+		refused(t, domain.PointTaken, first.By(before).Commit(ctx, map[int]domain.Offset{0: 8, 1: 8}))
 		require.EqualValues(t, 8, l.positions("p")[p])
 		require.EqualValues(t, 9, l.positions("p")[1-p])
 	}
@@ -238,7 +238,7 @@ func TestG7GroupCommitAfterLoss(t *testing.T) {
 	t.Parallel()
 	l := newLab(t) // Points.Run is not running, so the member never learns of the loss
 	l.publish(10)
-	m := l.join(eventstore.SubscribeRequest{Partitions: 2, Start: earliest, Member: "a"})
+	m := l.join(domain.SubscribeRequest{Partitions: 2, Start: earliest, Member: "a"})
 	hand := func(to string) {
 		_, err := l.pool.Exec(ctx, `
 			update leat.point_cursors set owner = row($1, 'x', case $1 when 'a' then $2 else 1 end), lease = nextval('leat.position_seq')
@@ -246,16 +246,16 @@ func TestG7GroupCommitAfterLoss(t *testing.T) {
 		require.NoError(t, err)
 	}
 	hand("b")
-	refused(t, eventstore.PointTaken, m.Commit(ctx, map[int]eventstore.Offset{0: 5, 1: 5}))
+	refused(t, domain.PointTaken, m.Commit(ctx, map[int]domain.Offset{0: 5, 1: 5}))
 	hand("a")
-	refused(t, eventstore.PointTaken, m.Commit(ctx, map[int]eventstore.Offset{0: 6, 1: 6}))
-	require.Equal(t, []eventstore.Offset{7, 0}, l.positions("p"))
+	refused(t, domain.PointTaken, m.Commit(ctx, map[int]domain.Offset{0: 6, 1: 6}))
+	require.Equal(t, []domain.Offset{7, 0}, l.positions("p"))
 	run(t, l.Run)
 	require.Eventually(t, func() bool {
 		m.Leases()
-		return m.Commit(ctx, map[int]eventstore.Offset{1: 7}) == nil
+		return m.Commit(ctx, map[int]domain.Offset{1: 7}) == nil
 	}, timeout, 10*time.Millisecond)
-	require.Equal(t, []eventstore.Offset{7, 8}, l.positions("p"))
+	require.Equal(t, []domain.Offset{7, 8}, l.positions("p"))
 }
 
 // If a broker does not renew a member's leases, the member may have lost them. So it delivers nothing until the broker
@@ -264,7 +264,7 @@ func TestG7GroupSilence_Long(t *testing.T) {
 	t.Parallel()
 	l := newLab(t) // this broker renews nothing
 	l.publish(10)
-	m := l.join(eventstore.SubscribeRequest{Partitions: 2, Start: earliest, Member: "a"})
+	m := l.join(domain.SubscribeRequest{Partitions: 2, Start: earliest, Member: "a"})
 	require.True(t, m.IsAlive())
 	require.Eventually(t, func() bool { return !m.IsAlive() }, timeout, 100*time.Millisecond)
 	var left time.Duration
@@ -296,13 +296,13 @@ func TestGroupOfDeadBroker_Long(t *testing.T) {
 	l.publish(10)
 	dead := l.another()
 	stop := run(t, dead.Run)
-	lost := dead.join(eventstore.SubscribeRequest{Partitions: 4, Start: earliest, Member: "a"})
-	kept := l.join(eventstore.SubscribeRequest{Member: "b"})
+	lost := dead.join(domain.SubscribeRequest{Partitions: 4, Start: earliest, Member: "a"})
+	kept := l.join(domain.SubscribeRequest{Member: "b"})
 	var committed int
 	require.Eventually(t, func() bool { return len(lost.Leases()) == 2 && len(kept.Leases()) == 2 }, timeout, time.Millisecond)
 	for p := range lost.Leases() {
 		committed = p
-		require.NoError(t, lost.Commit(ctx, map[int]eventstore.Offset{p: 4}))
+		require.NoError(t, lost.Commit(ctx, map[int]domain.Offset{p: 4}))
 	}
 	lost.Forget()
 	stop()
@@ -323,8 +323,8 @@ func TestGroupOfDeadBroker_Long(t *testing.T) {
 func TestGroupOfDeadSuccessors(t *testing.T) {
 	t.Parallel()
 	l := newLab(t).running(t)
-	owner := l.join(eventstore.SubscribeRequest{Partitions: 4, Start: earliest, Member: "owner"})
-	dead := l.join(eventstore.SubscribeRequest{Member: "dead"})
+	owner := l.join(domain.SubscribeRequest{Partitions: 4, Start: earliest, Member: "owner"})
+	dead := l.join(domain.SubscribeRequest{Member: "dead"})
 	waits := func() (does bool) {
 		err := l.pool.QueryRow(ctx, `select bool_or((successor).member = 'dead') from leat.point_cursors`).Scan(&does)
 		require.NoError(t, err)
@@ -332,7 +332,7 @@ func TestGroupOfDeadSuccessors(t *testing.T) {
 	}
 	require.Eventually(t, waits, timeout, time.Millisecond)
 	dead.Forget()
-	kept := l.join(eventstore.SubscribeRequest{Member: "kept"})
+	kept := l.join(domain.SubscribeRequest{Member: "kept"})
 	owner.Leave()
 	left := time.Now()
 	require.Eventually(t, func() bool { return len(kept.Leases()) == 4 }, timeout, time.Millisecond)
@@ -349,8 +349,8 @@ func TestG7GroupUnderChurn_Long(t *testing.T) {
 	other := l.another().running(t)
 	l.publish(messages)
 	l.declareGroup(partitions)
-	g := &group{offsets: make([][]eventstore.Offset, partitions), ranges: make([][]span, partitions)}
-	for offset := range eventstore.Offset(messages) {
+	g := &group{offsets: make([][]domain.Offset, partitions), ranges: make([][]span, partitions)}
+	for offset := range domain.Offset(messages) {
 		p := replication.PartitionOf(fmt.Sprint("key", int(offset)*7919%keys), partitions)
 		g.offsets[p] = append(g.offsets[p], offset)
 	}
@@ -366,7 +366,7 @@ func TestG7GroupUnderChurn_Long(t *testing.T) {
 	wait.Wait()
 	for p, ranges := range g.ranges {
 		slices.SortFunc(ranges, func(a, b span) int { return int(a.from - b.from) })
-		next := eventstore.Offset(0)
+		next := domain.Offset(0)
 		for _, r := range ranges {
 			require.Equal(t, next, r.from, "partition %d: %v", p, ranges)
 			next = r.to
@@ -383,11 +383,11 @@ func (l lab) declareGroup(partitions int) {
 }
 
 // span is the range of one commit, counted in messages of the partition.
-type span struct{ from, to eventstore.Offset }
+type span struct{ from, to domain.Offset }
 
 // group has the messages that members have processed and committed.
 type group struct {
-	offsets [][]eventstore.Offset // message offsets, by partition
+	offsets [][]domain.Offset // message offsets, by partition
 
 	mu     sync.Mutex
 	ranges [][]span
@@ -405,15 +405,15 @@ func (g *group) done() bool {
 }
 
 // index returns how many messages of a partition are before an offset.
-func (g *group) index(p int, offset eventstore.Offset) int {
+func (g *group) index(p int, offset domain.Offset) int {
 	i, _ := slices.BinarySearch(g.offsets[p], offset)
 	return i
 }
 
 // live runs one member from its join until it leaves or crashes.
 func (g *group) live(l lab, name string, random *rand.Rand) {
-	m := l.join(eventstore.SubscribeRequest{Member: name})
-	at, leases := map[int]int{}, map[int]eventstore.Position{}
+	m := l.join(domain.SubscribeRequest{Member: name})
+	at, leases := map[int]int{}, map[int]domain.Position{}
 	for range 5 + random.IntN(20) {
 		next, err := m.Next()
 		if err != nil {
@@ -460,15 +460,15 @@ func (g *group) work(l lab, m replication.Member, at map[int]int, n int) {
 		if from == to {
 			continue
 		}
-		err := m.Commit(ctx, map[int]eventstore.Offset{p: g.offsets[p][to-1]})
+		err := m.Commit(ctx, map[int]domain.Offset{p: g.offsets[p][to-1]})
 		if err != nil {
-			refused(l.t, eventstore.PointTaken, err)
+			refused(l.t, domain.PointTaken, err)
 			delete(at, p)
 			continue
 		}
 		at[p] = to
 		g.mu.Lock()
-		g.ranges[p] = append(g.ranges[p], span{eventstore.Offset(from), eventstore.Offset(to)})
+		g.ranges[p] = append(g.ranges[p], span{domain.Offset(from), domain.Offset(to)})
 		g.count += to - from
 		g.mu.Unlock()
 	}
@@ -486,13 +486,13 @@ func TestMembersComeBackAfterCrash_System(t *testing.T) {
 	l := lab{t, pool, replication.NewPoints(replication.PointsConfig{Pool: pool, Logger: quiet})}.running(t)
 	other := l.another().running(t)
 	l.publish(100)
-	alone := l.join(eventstore.SubscribeRequest{Point: "alone", Start: earliest})
+	alone := l.join(domain.SubscribeRequest{Point: "alone", Start: earliest})
 	members := []replication.Member{
-		l.join(eventstore.SubscribeRequest{Partitions: 4, Start: earliest, Member: "a"}),
-		l.join(eventstore.SubscribeRequest{Member: "b"}),
-		other.join(eventstore.SubscribeRequest{Member: "c"}),
+		l.join(domain.SubscribeRequest{Partitions: 4, Start: earliest, Member: "a"}),
+		l.join(domain.SubscribeRequest{Member: "b"}),
+		other.join(domain.SubscribeRequest{Member: "c"}),
 	}
-	require.NoError(t, alone.Commit(ctx, map[int]eventstore.Offset{0: 9}))
+	require.NoError(t, alone.Commit(ctx, map[int]domain.Offset{0: 9}))
 	shared := func() bool {
 		shared := l.settled()
 		for _, m := range members {
@@ -506,17 +506,17 @@ func TestMembersComeBackAfterCrash_System(t *testing.T) {
 
 	server.Kill()
 	committing := make(chan error, 1)
-	go func() { committing <- alone.Commit(ctx, map[int]eventstore.Offset{0: 19}) }()
+	go func() { committing <- alone.Commit(ctx, map[int]domain.Offset{0: 19}) }()
 	require.NoError(t, server.Restart(ctx))
 	require.NoError(t, <-committing, "it was tried again until the server was back")
 	require.Eventually(t, func() bool { return members[0].IsAlive() && members[1].IsAlive() && members[2].IsAlive() && shared() }, timeout, 10*time.Millisecond)
 	require.Equal(t, before, l.shares())
 	require.Equal(t, leases, alone.Leases(), "it reads on")
-	require.Equal(t, []eventstore.Offset{20}, l.positions("alone"))
-	require.NoError(t, alone.Commit(ctx, map[int]eventstore.Offset{0: 29}))
-	newer := other.join(eventstore.SubscribeRequest{Point: "alone"})
+	require.Equal(t, []domain.Offset{20}, l.positions("alone"))
+	require.NoError(t, alone.Commit(ctx, map[int]domain.Offset{0: 29}))
+	newer := other.join(domain.SubscribeRequest{Point: "alone"})
 	require.EqualValues(t, 30, nextOf(t, newer))
-	refused(t, eventstore.PointTaken, ends(t, alone))
+	refused(t, domain.PointTaken, ends(t, alone))
 }
 
 // After a crash, the database may have an unconfirmed commit, or lack a confirmed one. Readers continue from their
@@ -524,20 +524,20 @@ func TestMembersComeBackAfterCrash_System(t *testing.T) {
 // reconnect, and a group member gets new leases.
 func TestMembersComeBackInTheMiddle(t *testing.T) {
 	t.Parallel()
-	for _, next := range []eventstore.Offset{13, 2, 20, 50} {
+	for _, next := range []domain.Offset{13, 2, 20, 50} {
 		t.Run(next.String(), func(t *testing.T) {
 			t.Parallel()
 			l := newLab(t)
 			l.publish(100)
-			alone := l.join(eventstore.SubscribeRequest{Point: "alone", Start: earliest})
-			group := l.join(eventstore.SubscribeRequest{Point: "group", Partitions: 2, Start: earliest})
-			require.NoError(t, alone.Commit(ctx, map[int]eventstore.Offset{0: 9}))
-			require.NoError(t, group.Commit(ctx, map[int]eventstore.Offset{0: 9, 1: 9}))
+			alone := l.join(domain.SubscribeRequest{Point: "alone", Start: earliest})
+			group := l.join(domain.SubscribeRequest{Point: "group", Partitions: 2, Start: earliest})
+			require.NoError(t, alone.Commit(ctx, map[int]domain.Offset{0: 9}))
+			require.NoError(t, group.Commit(ctx, map[int]domain.Offset{0: 9, 1: 9}))
 			release := l.hold(`select from leat.point_cursors for update`)
-			for _, last := range []eventstore.Offset{12, 19} {
+			for _, last := range []domain.Offset{12, 19} {
 				short, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
-				require.ErrorIs(t, alone.Commit(short, map[int]eventstore.Offset{0: last}), context.DeadlineExceeded)
-				require.ErrorIs(t, group.Commit(short, map[int]eventstore.Offset{0: last, 1: last}), context.DeadlineExceeded)
+				require.ErrorIs(t, alone.Commit(short, map[int]domain.Offset{0: last}), context.DeadlineExceeded)
+				require.ErrorIs(t, group.Commit(short, map[int]domain.Offset{0: last, 1: last}), context.DeadlineExceeded)
 				cancel()
 			}
 			leases, shared := alone.Leases(), group.Leases()
@@ -550,21 +550,21 @@ func TestMembersComeBackInTheMiddle(t *testing.T) {
 			if next == 50 {
 				exec(`update leat.point_cursors set owner = null, lease = 0`)
 				run(t, l.Run)
-				refused(t, eventstore.DatabaseUnavailable, ends(t, alone))
+				refused(t, domain.DatabaseUnavailable, ends(t, alone))
 				require.Eventually(t, func() bool {
 					now := group.Leases()
 					return len(now) == 2 && !maps.Equal(shared, now)
 				}, timeout, 5*time.Millisecond)
-				require.Equal(t, map[int]eventstore.Offset{0: 50, 1: 50}, must(group.Next()))
+				require.Equal(t, map[int]domain.Offset{0: 50, 1: 50}, must(group.Next()))
 				return
 			}
 			run(t, l.Run)
-			require.NoError(t, group.Commit(ctx, map[int]eventstore.Offset{0: 29, 1: 29}))
-			require.NoError(t, alone.Commit(ctx, map[int]eventstore.Offset{0: 29}))
+			require.NoError(t, group.Commit(ctx, map[int]domain.Offset{0: 29, 1: 29}))
+			require.NoError(t, alone.Commit(ctx, map[int]domain.Offset{0: 29}))
 			require.Equal(t, leases, alone.Leases())
 			require.Equal(t, shared, group.Leases())
-			require.Equal(t, []eventstore.Offset{30}, l.positions("alone"))
-			require.Equal(t, []eventstore.Offset{30, 30}, l.positions("group"))
+			require.Equal(t, []domain.Offset{30}, l.positions("alone"))
+			require.Equal(t, []domain.Offset{30, 30}, l.positions("group"))
 		})
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -172,7 +173,7 @@ func (s *stream) readAll(hub *replication.Hub, random *rand.Rand, done <-chan st
 	defer cancel()
 	r := &reader{t: s.t}
 	for {
-		sub, err := hub.Subscribe(ctx, eventstore.SubscribeRequest{Stream: s.name, Start: from(r.next), Window: 100 * (i % 2)})
+		sub, err := hub.Subscribe(ctx, domain.SubscribeRequest{Stream: s.name, Start: from(r.next), Window: 100 * (i % 2)})
 		if err != nil {
 			return err
 		}

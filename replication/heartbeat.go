@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const heartbeatSQL = `-- replication.heartbeat
@@ -34,7 +35,7 @@ on conflict (broker) do update set since = excluded.since, until = excluded.unti
 func (p *Points) heartbeat(ctx context.Context, members []*membership) error {
 	var (
 		due        bool
-		since      eventstore.Position
+		since      domain.Position
 		channels   []int32
 		points     []string
 		partitions []int16

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 	"leat/replication"
 )
@@ -17,7 +17,7 @@ func TestIdleLeases_Long(t *testing.T) {
 	l := newLab(t)
 	l.publish(10)
 	stop := run(t, l.Run)
-	idle := l.join(eventstore.SubscribeRequest{Partitions: 4, Start: earliest, Member: "idle"})
+	idle := l.join(domain.SubscribeRequest{Partitions: 4, Start: earliest, Member: "idle"})
 	text := func(sql string) (value string) {
 		require.NoError(t, l.pool.QueryRow(ctx, sql).Scan(&value))
 		return value
@@ -36,18 +36,18 @@ func TestIdleLeases_Long(t *testing.T) {
 		return points[0].Partitions[3].Member
 	}
 	require.Equal(t, "idle", holder())
-	require.NoError(t, idle.Commit(ctx, map[int]eventstore.Offset{0: 4}))
+	require.NoError(t, idle.Commit(ctx, map[int]domain.Offset{0: 4}))
 
 	stop()
 	broker := text(`update leat.lease_heartbeats set until = now() + interval '1 hour' returning broker`)
-	require.Empty(t, l.another().join(eventstore.SubscribeRequest{Member: "early"}).Leases()[3], "the heartbeat has not ended yet")
+	require.Empty(t, l.another().join(domain.SubscribeRequest{Member: "early"}).Leases()[3], "the heartbeat has not ended yet")
 
 	// A new process with the same id does not inherit the leases.
 	l.Points = replication.NewPoints(replication.PointsConfig{Pool: l.pool, Logger: quiet, Broker: broker})
-	l.running(t).join(eventstore.SubscribeRequest{Point: "second", Start: earliest})
+	l.running(t).join(domain.SubscribeRequest{Point: "second", Start: earliest})
 	require.Eventually(t, func() bool { return holder() == "" }, timeout, 50*time.Millisecond)
-	require.NotEmpty(t, l.another().join(eventstore.SubscribeRequest{Member: "late"}).Leases()[3])
-	refused(t, eventstore.PointTaken, idle.Commit(ctx, map[int]eventstore.Offset{3: 4}))
+	require.NotEmpty(t, l.another().join(domain.SubscribeRequest{Member: "late"}).Leases()[3])
+	refused(t, domain.PointTaken, idle.Commit(ctx, map[int]domain.Offset{3: 4}))
 }
 
 // While no events are written, the broker's heartbeat must still extend the leases of idle members, and another
@@ -55,7 +55,7 @@ func TestIdleLeases_Long(t *testing.T) {
 func TestIdleLeasesWhileTheLogIsStill(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
-	idle := l.join(eventstore.SubscribeRequest{Partitions: 16, Start: earliest})
+	idle := l.join(domain.SubscribeRequest{Partitions: 16, Start: earliest})
 	after := func(sql string, rounds int) {
 		_, err := l.pool.Exec(ctx, sql)
 		require.NoError(t, err)

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -33,9 +33,9 @@ type heldRows struct {
 type heldRow struct {
 	xid        xid
 	since      time.Time
-	channel    eventstore.ChannelID
-	first, end eventstore.Offset
-	message    *eventstore.StreamMessage
+	channel    domain.ChannelID
+	first, end domain.Offset
+	message    *domain.StreamMessage
 }
 
 func (r *heldRow) size() int {
@@ -53,13 +53,13 @@ func (h *heldRows) Transaction(id xid) { h.xid = id }
 func (h *heldRows) Within(transaction bool) { h.inTransaction = transaction }
 
 // Message implements messageSink.
-func (h *heldRows) Message(channel eventstore.ChannelID, m *eventstore.StreamMessage) {
+func (h *heldRows) Message(channel domain.ChannelID, m *domain.StreamMessage) {
 	h.add(heldRow{channel: channel, first: m.Offset, end: m.Offset + 1, message: m})
 }
 
 // Batch implements messageSink.
-func (h *heldRows) Batch(channel eventstore.ChannelID, first eventstore.Offset, n int) {
-	h.add(heldRow{channel: channel, first: first, end: first + eventstore.Offset(n)})
+func (h *heldRows) Batch(channel domain.ChannelID, first domain.Offset, n int) {
+	h.add(heldRow{channel: channel, first: first, end: first + domain.Offset(n)})
 }
 
 func (h *heldRows) add(r heldRow) {

@@ -6,19 +6,19 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // offsets is a sink that lists the offsets it gets.
 type offsets struct {
 	Silent
 
-	got []eventstore.Offset
+	got []domain.Offset
 }
 
-func (*offsets) Wants(eventstore.ChannelID, eventstore.Offset) bool { return true }
+func (*offsets) Wants(domain.ChannelID, domain.Offset) bool { return true }
 
-func (o *offsets) Batch(_ eventstore.ChannelID, first eventstore.Offset, _ int) {
+func (o *offsets) Batch(_ domain.ChannelID, first domain.Offset, _ int) {
 	o.got = append(o.got, first)
 }
 
@@ -37,7 +37,7 @@ func TestHeldRowsFollowSnapshots(t *testing.T) {
 	}}
 	for i, id := range []xid{last - 1, 4, last, 3, 5} {
 		held.Transaction(id)
-		held.Batch(eventstore.ChannelID(i), eventstore.Offset(i), 1)
+		held.Batch(domain.ChannelID(i), domain.Offset(i), 1)
 	}
 	for i, step := range []struct {
 		snapshot snapshot
@@ -56,7 +56,7 @@ func TestHeldRowsFollowSnapshots(t *testing.T) {
 	}
 	held.Batch(0, 5, 1) // a further row of the last transaction needs no new snapshot
 	require.NoError(t, held.release())
-	require.Equal(t, []eventstore.Offset{0, 1, 2, 3, 4, 5}, sink.got)
+	require.Equal(t, []domain.Offset{0, 1, 2, 3, 4, 5}, sink.got)
 	require.Equal(t, 5, taken)
 	require.Zero(t, held.bytes)
 

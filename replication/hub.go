@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 )
 
@@ -77,17 +78,17 @@ type Hub struct {
 	deliveredCount atomic.Int64 // messages that subscriptions returned
 
 	mu                   sync.Mutex
-	rings                map[eventstore.ChannelID]*ring
-	deliveredByStream    map[eventstore.ChannelID]*atomic.Int64 // delivered, by stream; an entry outlives its ring
-	connectionGeneration int                                    // incremented when the tail starts or stops, or a poll fails
+	rings                map[domain.ChannelID]*ring
+	deliveredByStream    map[domain.ChannelID]*atomic.Int64 // delivered, by stream; an entry outlives its ring
+	connectionGeneration int                                // incremented when the tail starts or stops, or a poll fails
 	tailLive             bool
-	pollRequested        map[eventstore.ChannelID]bool
+	pollRequested        map[domain.ChannelID]bool
 	fullPollRequested    bool
 	fillQueue            []*ring // rings that wait for their missing messages to be loaded
 	stopped              bool
 
-	lastErasedEvent  eventstore.Position  // last message.erased event seen; only pollStreamsLoop uses it
-	lastIndexedEvent eventstore.Position  // last stream.indexed event seen; only pollStreamsLoop uses it
+	lastErasedEvent  domain.Position      // last message.erased event seen; only pollStreamsLoop uses it
+	lastIndexedEvent domain.Position      // last stream.indexed event seen; only pollStreamsLoop uses it
 	fullPollSchedule eventstore.QuietScan // decides when to poll all streams; only pollStreamsLoop uses it
 
 	// Only the tail's goroutine uses these fields.
@@ -108,10 +109,10 @@ func NewHub(config HubConfig) *Hub {
 		pageReadSemaphore: make(chan struct{}, config.Readers),
 		pollNow:           make(chan struct{}, 1),
 		wakeFillWorker:    make(chan struct{}, 1),
-		rings:             map[eventstore.ChannelID]*ring{},
-		pollRequested:     map[eventstore.ChannelID]bool{},
+		rings:             map[domain.ChannelID]*ring{},
+		pollRequested:     map[domain.ChannelID]bool{},
 
-		deliveredByStream: map[eventstore.ChannelID]*atomic.Int64{},
+		deliveredByStream: map[domain.ChannelID]*atomic.Int64{},
 	}
 	if config.Notifier != nil {
 		config.Notifier.Subscribe(h.Poke)
@@ -147,8 +148,8 @@ func (h *Hub) Stop() {
 	h.cancelPageReads()
 }
 
-func shuttingDownError() *eventstore.Error {
-	return eventstore.NewError(eventstore.ShuttingDown, "The broker is stopping.")
+func shuttingDownError() *domain.Error {
+	return domain.NewError(domain.ShuttingDown, "The broker is stopping.")
 }
 
 // allRings returns all ring buffers. The caller holds mu.
@@ -177,12 +178,12 @@ func (h *Hub) setTailLive(live bool) {
 }
 
 // Wants implements Sink. A subscription that begins later finds the skipped messages in the log table.
-func (h *Hub) Wants(channel eventstore.ChannelID, _ eventstore.Offset) bool {
+func (h *Hub) Wants(channel domain.ChannelID, _ domain.Offset) bool {
 	return h.ringOf(channel) != nil
 }
 
 // Message implements Sink.
-func (h *Hub) Message(channel eventstore.ChannelID, m *eventstore.StreamMessage) {
+func (h *Hub) Message(channel domain.ChannelID, m *domain.StreamMessage) {
 	r := h.ringOf(channel)
 	if r == nil {
 		return
@@ -195,7 +196,7 @@ func (h *Hub) Message(channel eventstore.ChannelID, m *eventstore.StreamMessage)
 }
 
 // Batch implements Sink.
-func (h *Hub) Batch(channel eventstore.ChannelID, first eventstore.Offset, n int) {
+func (h *Hub) Batch(channel domain.ChannelID, first domain.Offset, n int) {
 	r := h.ringOf(channel)
 	if r == nil {
 		return
@@ -204,7 +205,7 @@ func (h *Hub) Batch(channel eventstore.ChannelID, first eventstore.Offset, n int
 	h.flushStaged(r) // earlier messages that await a flush must enter the ring buffer first
 	r.updateAndWake(func() {
 		r.advanceEnd(first)
-		r.advanceEnd(first + eventstore.Offset(n))
+		r.advanceEnd(first + domain.Offset(n))
 	})
 }
 
@@ -326,7 +327,7 @@ const maxIdleCounters = 100_000
 func (h *Hub) Delivered() int64 { return h.deliveredCount.Load() }
 
 // DeliveredFrom is like Delivered, for one stream. The count may restart at 0 while the stream has no subscribers.
-func (h *Hub) DeliveredFrom(stream eventstore.ChannelID) int64 {
+func (h *Hub) DeliveredFrom(stream domain.ChannelID) int64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if counter := h.deliveredByStream[stream]; counter != nil {
@@ -336,10 +337,10 @@ func (h *Hub) DeliveredFrom(stream eventstore.ChannelID) int64 {
 }
 
 // deliveryCounter returns the counter of a stream, and creates it if needed. The caller holds h.mu.
-func (h *Hub) deliveryCounter(stream eventstore.ChannelID) *atomic.Int64 {
+func (h *Hub) deliveryCounter(stream domain.ChannelID) *atomic.Int64 {
 	if h.deliveredByStream[stream] == nil {
 		if len(h.deliveredByStream) >= len(h.rings)+maxIdleCounters {
-			maps.DeleteFunc(h.deliveredByStream, func(id eventstore.ChannelID, _ *atomic.Int64) bool { return h.rings[id] == nil })
+			maps.DeleteFunc(h.deliveredByStream, func(id domain.ChannelID, _ *atomic.Int64) bool { return h.rings[id] == nil })
 		}
 		h.deliveredByStream[stream] = new(atomic.Int64)
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -34,7 +34,7 @@ func BenchmarkCatchUp(b *testing.B) {
 			var count int
 			began := cpu(b)
 			for b.Loop() {
-				sub := s.subscribe(hub, eventstore.SubscribeRequest{Start: from(0)})
+				sub := s.subscribe(hub, domain.SubscribeRequest{Start: from(0)})
 				for count = 0; count < 200_000; {
 					batch, err := next(ctx, sub)
 					require.NoError(b, err)
@@ -61,7 +61,7 @@ func BenchmarkFanOut(b *testing.B) {
 		readers sync.WaitGroup
 	)
 	for i := range got {
-		sub := s.subscribe(hub, eventstore.SubscribeRequest{})
+		sub := s.subscribe(hub, domain.SubscribeRequest{})
 		readers.Go(func() {
 			for {
 				batch, err := sub.Next(ctx, 0)
@@ -72,7 +72,7 @@ func BenchmarkFanOut(b *testing.B) {
 			}
 		})
 	}
-	await := func(n eventstore.Offset) {
+	await := func(n domain.Offset) {
 		for i := range got {
 			for got[i].Load() < int64(n) {
 				runtime.Gosched()
@@ -80,12 +80,12 @@ func BenchmarkFanOut(b *testing.B) {
 		}
 	}
 	b.ReportAllocs()
-	sent, began := eventstore.Offset(0), cpu(b)
+	sent, began := domain.Offset(0), cpu(b)
 	payload := make([]byte, 256)
 	for b.Loop() {
 		for range 100 {
 			hub.Wants(s.channel, sent+1)
-			hub.Message(s.channel, &eventstore.StreamMessage{Offset: sent, MessageID: 1, OriginMessageID: 1, Payload: payload, ContentType: "x"})
+			hub.Message(s.channel, &domain.StreamMessage{Offset: sent, MessageID: 1, OriginMessageID: 1, Payload: payload, ContentType: "x"})
 			sent++
 		}
 		hub.Flush()
@@ -112,7 +112,7 @@ func BenchmarkIdle(b *testing.B) {
 		readers sync.WaitGroup
 	)
 	for range subscribers {
-		sub := s.subscribe(hub, eventstore.SubscribeRequest{})
+		sub := s.subscribe(hub, domain.SubscribeRequest{})
 		readers.Go(func() {
 			for {
 				batch, err := sub.Next(ctx, 15*time.Second)
@@ -125,9 +125,9 @@ func BenchmarkIdle(b *testing.B) {
 	}
 	runtime.Gosched()
 	used := memory() - before
-	sent := eventstore.Offset(0)
+	sent := domain.Offset(0)
 	for b.Loop() {
-		hub.Message(s.channel, &eventstore.StreamMessage{Offset: sent, MessageID: 1, OriginMessageID: 1})
+		hub.Message(s.channel, &domain.StreamMessage{Offset: sent, MessageID: 1, OriginMessageID: 1})
 		sent++
 		hub.Flush()
 		for total.Load() < subscribers*int64(sent) {

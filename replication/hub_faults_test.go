@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -27,8 +27,8 @@ func TestSubscribersOutlastDatabaseOutage_System(t *testing.T) {
 	for range 3 {
 		s.append(1000)
 	}
-	behind := read(t, s.subscribe(hub, eventstore.SubscribeRequest{Start: from(0)}))
-	ahead := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
+	behind := read(t, s.subscribe(hub, domain.SubscribeRequest{Start: from(0)}))
+	ahead := read(t, s.subscribe(hub, domain.SubscribeRequest{}))
 	behind.until(500)
 	server.Kill()
 	for began := time.Now(); time.Since(began) < 500*time.Millisecond; {
@@ -38,8 +38,8 @@ func TestSubscribersOutlastDatabaseOutage_System(t *testing.T) {
 			require.NoError(t, r.check(batch))
 		}
 	}
-	_, err = hub.Subscribe(ctx, eventstore.SubscribeRequest{Stream: "s"})
-	requireCode(t, err, eventstore.DatabaseUnavailable, nil)
+	_, err = hub.Subscribe(ctx, domain.SubscribeRequest{Stream: "s"})
+	requireCode(t, err, domain.DatabaseUnavailable, nil)
 	require.NoError(t, server.Restart(ctx))
 	require.Eventually(t, func() bool { return pool.Ping(ctx) == nil }, timeout, 10*time.Millisecond)
 	s.append(10)
@@ -62,12 +62,12 @@ func TestSubscriberThatNeverReads_Long(t *testing.T) {
 	s.append(4000)
 	never := make([]*reader, lazy)
 	for i := range never {
-		never[i] = read(t, s.subscribe(hub, eventstore.SubscribeRequest{Start: from(0)}))
+		never[i] = read(t, s.subscribe(hub, domain.SubscribeRequest{Start: from(0)}))
 		batch, err := next(ctx, never[i].sub) // the subscriber stalls here, with a page still in memory
 		require.NoError(t, err)
 		require.NoError(t, never[i].check(batch))
 	}
-	fast := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
+	fast := read(t, s.subscribe(hub, domain.SubscribeRequest{}))
 	for range 20 {
 		first := s.next
 		s.append(1000)
@@ -133,10 +133,10 @@ func TestG7TailToSubscribers(t *testing.T) {
 }
 
 // readEverything reads up to an offset, with an optional pause.
-func (s *stream) readEverything(hub *replication.Hub, end eventstore.Offset, pace int) error {
+func (s *stream) readEverything(hub *replication.Hub, end domain.Offset, pace int) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	sub, err := hub.Subscribe(ctx, eventstore.SubscribeRequest{Stream: s.name, Start: from(0)})
+	sub, err := hub.Subscribe(ctx, domain.SubscribeRequest{Stream: s.name, Start: from(0)})
 	if err != nil {
 		return err
 	}

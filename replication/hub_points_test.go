@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 	"leat/migrations/dbtest"
 	"leat/replication"
@@ -28,8 +28,8 @@ func pointsHub(t testing.TB) (*replication.Hub, *stream) {
 	return startHub(t, replication.HubConfig{Pool: pool, Points: points}), newStream(t, pool, "s")
 }
 
-func (s *stream) at(n eventstore.Offset) *eventstore.StreamPosition {
-	return &eventstore.StreamPosition{Epoch: s.epoch, Offset: n}
+func (s *stream) at(n domain.Offset) *domain.StreamPosition {
+	return &domain.StreamPosition{Epoch: s.epoch, Offset: n}
 }
 
 // G7: a subscriber resumes after its last commit. Messages that were only delivered or
@@ -38,7 +38,7 @@ func TestResumesBehindCommit(t *testing.T) {
 	t.Parallel()
 	hub, s := pointsHub(t)
 	s.append(10)
-	earliest := eventstore.SubscribeRequest{Point: "p", Start: eventstore.Start{Kind: eventstore.StartEarliest}, Window: 5}
+	earliest := domain.SubscribeRequest{Point: "p", Start: domain.Start{Kind: domain.StartEarliest}, Window: 5}
 	sub := s.subscribe(hub, earliest)
 	require.False(t, sub.Subscribed().Resumed)
 	require.Equal(t, "p", sub.Subscribed().Point)
@@ -47,20 +47,20 @@ func TestResumesBehindCommit(t *testing.T) {
 	require.NoError(t, sub.Ack(none, 4))
 	sub.Close()
 
-	sub = s.subscribe(hub, eventstore.SubscribeRequest{Point: "p"}) // the point's position takes precedence over latest
+	sub = s.subscribe(hub, domain.SubscribeRequest{Point: "p"}) // the point's position takes precedence over latest
 	require.True(t, sub.Subscribed().Resumed)
 	require.Equal(t, *s.at(3), sub.Subscribed().Next)
 	read(t, sub).until(10)
-	requireCode(t, sub.Commit(ctx, none, *s.at(10)), eventstore.OffsetAhead, s.at(10))
-	requireCode(t, sub.Commit(ctx, none, *s.at(1)), eventstore.CommitBehind, s.at(3))
-	requireCode(t, sub.Commit(ctx, none, eventstore.StreamPosition{Epoch: s.epoch + 1, Offset: 5}), eventstore.EpochChanged, s.at(3))
-	require.NoError(t, sub.Commit(ctx, none, eventstore.StreamPosition{Offset: 9}))
+	requireCode(t, sub.Commit(ctx, none, *s.at(10)), domain.OffsetAhead, s.at(10))
+	requireCode(t, sub.Commit(ctx, none, *s.at(1)), domain.CommitBehind, s.at(3))
+	requireCode(t, sub.Commit(ctx, none, domain.StreamPosition{Epoch: s.epoch + 1, Offset: 5}), domain.EpochChanged, s.at(3))
+	require.NoError(t, sub.Commit(ctx, none, domain.StreamPosition{Offset: 9}))
 
-	newer := s.subscribe(hub, eventstore.SubscribeRequest{Point: "p"})
+	newer := s.subscribe(hub, domain.SubscribeRequest{Point: "p"})
 	require.Equal(t, *s.at(10), newer.Subscribed().Next)
 	_, err := next(ctx, sub)
-	requireCode(t, err, eventstore.PointTaken, nil)
-	requireCode(t, sub.Commit(ctx, none, *s.at(9)), eventstore.PointTaken, nil)
+	requireCode(t, err, domain.PointTaken, nil)
+	requireCode(t, sub.Commit(ctx, none, *s.at(9)), domain.PointTaken, nil)
 }
 
 // While a point is paused, its readers get no messages but can commit. They continue when it is resumed, even through
@@ -72,7 +72,7 @@ func TestPausedPoint(t *testing.T) {
 		other := replication.NewPoints(replication.PointsConfig{Pool: s.pool, Logger: quiet})
 		s.append(10)
 		// With the same member name, the second subscription takes over all partitions at once, even if they are not released yet.
-		request := eventstore.SubscribeRequest{Point: "p", Member: "m", Partitions: partitions, Start: from(0), Window: 3}
+		request := domain.SubscribeRequest{Point: "p", Member: "m", Partitions: partitions, Start: from(0), Window: 3}
 		sub := s.subscribe(hub, request)
 		read(t, sub).until(3)
 		require.NoError(t, other.Pause(ctx, "ann", "s", "p", "the bank is down"))
@@ -103,7 +103,7 @@ func TestCommitAheadOfDelivery(t *testing.T) {
 	t.Parallel()
 	hub, s := pointsHub(t)
 	s.append(10)
-	sub := s.subscribe(hub, eventstore.SubscribeRequest{Point: "p", Start: from(0), Window: 3})
+	sub := s.subscribe(hub, domain.SubscribeRequest{Point: "p", Start: from(0), Window: 3})
 	r := read(t, sub)
 	r.until(3)
 	require.NoError(t, sub.Commit(ctx, none, *s.at(6)))
@@ -116,7 +116,7 @@ func TestCommitAheadOfPages(t *testing.T) {
 	t.Parallel()
 	hub, s := pointsHub(t)
 	s.append(4000)
-	sub := s.subscribe(hub, eventstore.SubscribeRequest{Point: "p", Start: from(0), Window: 3})
+	sub := s.subscribe(hub, domain.SubscribeRequest{Point: "p", Start: from(0), Window: 3})
 	r := read(t, sub)
 	r.until(3)
 	both := false // both pages have been read
@@ -140,17 +140,17 @@ func TestSubscribeRefusesPoints(t *testing.T) {
 	t.Parallel()
 	hub, s := pointsHub(t)
 	s.append(10)
-	for _, request := range []eventstore.SubscribeRequest{
+	for _, request := range []domain.SubscribeRequest{
 		{Partitions: 2}, {Member: "m"}, {Point: ".."}, {Point: "p", Partitions: 65}, {Point: "p", Start: from(-1)},
 	} {
 		request.Stream = "s"
 		_, err := hub.Subscribe(ctx, request)
-		requireCode(t, err, eventstore.InvalidField, nil)
+		requireCode(t, err, domain.InvalidField, nil)
 	}
-	_, err := hub.Subscribe(ctx, eventstore.SubscribeRequest{Stream: "s", Point: "p", Start: from(11)})
-	requireCode(t, err, eventstore.OffsetAhead, s.at(10))
-	sub := s.subscribe(hub, eventstore.SubscribeRequest{})
-	requireCode(t, sub.Commit(ctx, none, *s.at(0)), eventstore.PointNotFound, nil)
+	_, err := hub.Subscribe(ctx, domain.SubscribeRequest{Stream: "s", Point: "p", Start: from(11)})
+	requireCode(t, err, domain.OffsetAhead, s.at(10))
+	sub := s.subscribe(hub, domain.SubscribeRequest{})
+	requireCode(t, sub.Commit(ctx, none, *s.at(0)), domain.PointNotFound, nil)
 }
 
 // consumer is a member of a group, with the data that the test needs.
@@ -160,8 +160,8 @@ type consumer struct {
 }
 
 type delivered struct {
-	offset eventstore.Offset
-	by     eventstore.Lease
+	offset domain.Offset
+	by     domain.Lease
 }
 
 // crowd has the messages that all members of a group have received and committed.
@@ -169,14 +169,14 @@ type crowd struct {
 	random *rand.Rand
 
 	mu        sync.Mutex
-	got       map[eventstore.Offset]int
-	committed map[eventstore.Offset]bool
+	got       map[domain.Offset]int
+	committed map[domain.Offset]bool
 	again     int // number of messages that came more than once
 }
 
 // take records a delivered batch, and returns an error if it redelivers a committed message. A message whose commit is
 // still in flight does not count as committed.
-func (g *crowd) take(c *consumer, batch eventstore.StreamBatch) error {
+func (g *crowd) take(c *consumer, batch domain.StreamBatch) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for i, m := range batch.Messages {
@@ -200,8 +200,8 @@ func (g *crowd) commit(ctx context.Context, c *consumer) error {
 		return nil
 	}
 	last := c.delivered[g.random.IntN(len(c.delivered))]
-	err := c.Commit(ctx, last.by, eventstore.StreamPosition{Offset: last.offset})
-	lost := errors.Is(err, &eventstore.Error{Code: eventstore.PointTaken})
+	err := c.Commit(ctx, last.by, domain.StreamPosition{Offset: last.offset})
+	lost := errors.Is(err, &domain.Error{Code: domain.PointTaken})
 	if err != nil && !lost {
 		return err
 	}
@@ -219,7 +219,7 @@ func (g *crowd) commit(ctx context.Context, c *consumer) error {
 
 // consume runs a member for some time.
 func (g *crowd) consume(ctx context.Context, hub *replication.Hub, i int) error {
-	sub, err := hub.Subscribe(ctx, eventstore.SubscribeRequest{
+	sub, err := hub.Subscribe(ctx, domain.SubscribeRequest{
 		Stream: "s", Point: "g", Partitions: 8, Start: from(0), Window: 50 * g.random.IntN(3), Member: fmt.Sprint("m", i),
 	})
 	if err != nil {
@@ -250,7 +250,7 @@ func TestG7GroupSharesStream(t *testing.T) {
 	tail := &fakeTail{hub: hub, random: random, wake: make(chan struct{}, 1)}
 	run(t, tail.run)
 	tail.turn(true)
-	g := &crowd{random: random, got: map[eventstore.Offset]int{}, committed: map[eventstore.Offset]bool{}}
+	g := &crowd{random: random, got: map[domain.Offset]int{}, committed: map[domain.Offset]bool{}}
 	var members sync.WaitGroup
 	done := make(chan struct{})
 	working, cancel := context.WithTimeout(ctx, 4*time.Minute)
@@ -285,7 +285,7 @@ func TestG7GroupSharesStream(t *testing.T) {
 	t.Logf("%d messages, %d again", s.next, g.again)
 
 	// The last member gets the rest, and commits everything.
-	sub := s.subscribe(hub, eventstore.SubscribeRequest{Point: "g"})
+	sub := s.subscribe(hub, domain.SubscribeRequest{Point: "g"})
 	c := &consumer{Subscription: sub}
 	require.Eventually(t, func() bool {
 		batch, err := sub.Next(ctx, soon)
@@ -303,16 +303,16 @@ func TestG7GroupSharesStream(t *testing.T) {
 func TestGroupRefusesAnotherPattern(t *testing.T) {
 	t.Parallel()
 	hub, s := pointsHub(t)
-	request := func(member, pattern string) eventstore.SubscribeRequest {
-		return eventstore.SubscribeRequest{Stream: s.name, Point: "p", Partitions: 2, Member: member, Pattern: pattern}
+	request := func(member, pattern string) domain.SubscribeRequest {
+		return domain.SubscribeRequest{Stream: s.name, Point: "p", Partitions: 2, Member: member, Pattern: pattern}
 	}
 	s.subscribe(hub, request("old", "a.#"))
 	_, err := hub.Subscribe(ctx, request("new", ""))
-	requireCode(t, err, eventstore.PointConflict, nil)
+	requireCode(t, err, domain.PointConflict, nil)
 	s.subscribe(hub, request("old", "#")) // a new pattern is allowed here, because this replaces the only member
 	s.subscribe(hub, request("new", ""))
 	_, err = hub.Subscribe(ctx, request("third", "a.#"))
-	requireCode(t, err, eventstore.PointConflict, nil)
+	requireCode(t, err, domain.PointConflict, nil)
 }
 
 // If a member commits manually and leaves at once, its partition's cursor still advances past the messages of other
@@ -323,13 +323,13 @@ func TestGroupPassesOthersWhenItLeaves(t *testing.T) {
 	hub := startHub(t, replication.HubConfig{Pool: l.pool, Points: l.Points})
 	_, err := l.pool.Exec(ctx, `select leat.publish_batch('s', '{1,1,1}'::text[], '{a,b,c}')`) // the keys hash to partitions 0, 1 and 2
 	require.NoError(t, err)
-	sub, err := hub.Subscribe(ctx, eventstore.SubscribeRequest{Stream: "s", Point: "p", Partitions: 4, Start: from(0)})
+	sub, err := hub.Subscribe(ctx, domain.SubscribeRequest{Stream: "s", Point: "p", Partitions: 4, Start: from(0)})
 	require.NoError(t, err)
 	batch, err := next(ctx, sub)
 	require.NoError(t, err)
 	require.Len(t, batch.Messages, 3)
-	require.NoError(t, l.Commit(ctx, "", "s", "p", batch.Leases[0], eventstore.StreamPosition{}))
+	require.NoError(t, l.Commit(ctx, "", "s", "p", batch.Leases[0], domain.StreamPosition{}))
 	sub.Close()
 	require.NoError(t, l.Tend(ctx))
-	require.Equal(t, []eventstore.Offset{3, 0, 0, 3}, l.positions("p"))
+	require.Equal(t, []domain.Offset{3, 0, 0, 3}, l.positions("p"))
 }

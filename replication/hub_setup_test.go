@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -22,17 +22,17 @@ type stream struct {
 	t       testing.TB
 	pool    *pgxpool.Pool
 	name    string
-	channel eventstore.ChannelID
-	epoch   eventstore.Position
-	next    eventstore.Offset
+	channel domain.ChannelID
+	epoch   domain.Position
+	next    domain.Offset
 }
 
 // keys are the routing keys of the messages, one after another.
 var keys = []string{"a", "a.b", "b", "a.c"}
 
-func payload(n eventstore.Offset) string { return "message " + n.String() }
+func payload(n domain.Offset) string { return "message " + n.String() }
 
-func key(n eventstore.Offset) string { return keys[int(n)%len(keys)] }
+func key(n domain.Offset) string { return keys[int(n)%len(keys)] }
 
 // newStream declares a stream.
 func newStream(t testing.TB, pool *pgxpool.Pool, name string) *stream {
@@ -101,7 +101,7 @@ func (s *stream) commit(sql string, n int) {
 	s.t.Helper()
 	_, err := s.pool.Exec(ctx, sql, s.channel, n, keys, 0)
 	require.NoError(s.t, err)
-	s.next += eventstore.Offset(n)
+	s.next += domain.Offset(n)
 }
 
 // rollBack appends n messages and rolls the transaction back.
@@ -115,7 +115,7 @@ func (s *stream) rollBack(n int) {
 }
 
 // trim deletes the messages before an offset.
-func (s *stream) trim(first eventstore.Offset) {
+func (s *stream) trim(first domain.Offset) {
 	s.t.Helper()
 	_, err := s.pool.Exec(ctx, `update leat.streams set first_offset = $2 where channel_id = $1`, s.channel, first)
 	require.NoError(s.t, err)
@@ -154,11 +154,11 @@ func (s *stream) replace() *stream {
 }
 
 // messages returns the messages of rows as a tail would.
-func (s *stream) messages(first eventstore.Offset, n int) []*eventstore.StreamMessage {
-	messages := make([]*eventstore.StreamMessage, n)
+func (s *stream) messages(first domain.Offset, n int) []*domain.StreamMessage {
+	messages := make([]*domain.StreamMessage, n)
 	for i := range messages {
-		o := first + eventstore.Offset(i)
-		messages[i] = &eventstore.StreamMessage{
+		o := first + domain.Offset(i)
+		messages[i] = &domain.StreamMessage{
 			Offset: o, MessageID: 1, OriginMessageID: 1, RoutingKey: key(o), Payload: []byte(payload(o)), ContentType: "application/json",
 		}
 	}
@@ -166,7 +166,7 @@ func (s *stream) messages(first eventstore.Offset, n int) []*eventstore.StreamMe
 }
 
 // tell passes messages to a hub as a tail would.
-func (s *stream) tell(hub *replication.Hub, first eventstore.Offset, n int) {
+func (s *stream) tell(hub *replication.Hub, first domain.Offset, n int) {
 	for _, m := range s.messages(first, n) {
 		if hub.Wants(s.channel, m.Offset+1) {
 			hub.Message(s.channel, m)
@@ -193,7 +193,7 @@ func hubOn(t testing.TB) (*replication.Hub, *stream) {
 }
 
 // subscribe begins a subscription that ends with the test.
-func (s *stream) subscribe(hub *replication.Hub, request eventstore.SubscribeRequest) *replication.Subscription {
+func (s *stream) subscribe(hub *replication.Hub, request domain.SubscribeRequest) *replication.Subscription {
 	s.t.Helper()
 	request.Stream = s.name
 	sub, err := hub.Subscribe(ctx, request)
@@ -203,13 +203,13 @@ func (s *stream) subscribe(hub *replication.Hub, request eventstore.SubscribeReq
 }
 
 // none is the lease of a subscriber without a group.
-var none eventstore.Lease
+var none domain.Lease
 
 // eachLease calls do for each lease with which a subscription began.
-func eachLease(sub *replication.Subscription, do func(by eventstore.Lease) error) error {
+func eachLease(sub *replication.Subscription, do func(by domain.Lease) error) error {
 	leases := sub.Subscribed().Leases
 	if leases == nil {
-		leases = []eventstore.Lease{none}
+		leases = []domain.Lease{none}
 	}
 	errs := make(chan error, len(leases))
 	for _, by := range leases {
@@ -223,31 +223,31 @@ func eachLease(sub *replication.Subscription, do func(by eventstore.Lease) error
 }
 
 // commitAll commits all messages up to and including an offset.
-func commitAll(ctx context.Context, sub *replication.Subscription, last eventstore.StreamPosition) error {
-	return eachLease(sub, func(by eventstore.Lease) error { return sub.Commit(ctx, by, last) })
+func commitAll(ctx context.Context, sub *replication.Subscription, last domain.StreamPosition) error {
+	return eachLease(sub, func(by domain.Lease) error { return sub.Commit(ctx, by, last) })
 }
 
 // from returns the start at an offset.
-func from(n eventstore.Offset) eventstore.Start {
-	return eventstore.Start{Kind: eventstore.StartOffset, Offset: n}
+func from(n domain.Offset) domain.Start {
+	return domain.Start{Kind: domain.StartOffset, Offset: n}
 }
 
 // reader checks the messages of a subscription.
 type reader struct {
 	t    testing.TB
 	sub  *replication.Subscription
-	next eventstore.Offset
+	next domain.Offset
 }
 
 // next returns the next batch.
-func next(ctx context.Context, sub *replication.Subscription) (eventstore.StreamBatch, error) {
+func next(ctx context.Context, sub *replication.Subscription) (domain.StreamBatch, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return sub.Next(ctx, 0)
 }
 
 // until reads every message up to an offset, in order.
-func (r *reader) until(end eventstore.Offset) {
+func (r *reader) until(end domain.Offset) {
 	r.t.Helper()
 	for r.next < end {
 		batch, err := next(ctx, r.sub)
@@ -258,7 +258,7 @@ func (r *reader) until(end eventstore.Offset) {
 }
 
 // check checks a batch without a pattern.
-func (r *reader) check(batch eventstore.StreamBatch) error {
+func (r *reader) check(batch domain.StreamBatch) error {
 	for _, m := range batch.Messages {
 		if m.Offset != r.next || string(m.Payload) != payload(m.Offset) || m.RoutingKey != key(m.Offset) {
 			return fmt.Errorf("got message %d, %q, %q for %d", m.Offset, m.RoutingKey, m.Payload, r.next)
@@ -278,9 +278,9 @@ func read(t testing.TB, sub *replication.Subscription) *reader {
 }
 
 // requireCode checks the code and the resume position of a refusal.
-func requireCode(t testing.TB, err error, code eventstore.Code, resume *eventstore.StreamPosition) {
+func requireCode(t testing.TB, err error, code domain.Code, resume *domain.StreamPosition) {
 	t.Helper()
-	var e *eventstore.Error
+	var e *domain.Error
 	require.ErrorAs(t, err, &e)
 	require.Equal(t, code, e.Code, "%v", err)
 	require.Equal(t, resume, e.Resume)

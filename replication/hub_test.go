@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/replication"
 )
 
@@ -16,10 +16,10 @@ func TestHubWithoutTail(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
 	s.append(3)
-	early := read(t, s.subscribe(hub, eventstore.SubscribeRequest{Start: eventstore.Start{Kind: eventstore.StartEarliest}}))
-	late := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
-	require.Equal(t, eventstore.Subscribed{
-		Stream: "s", Next: eventstore.StreamPosition{Epoch: s.epoch, Offset: 3}, End: 3,
+	early := read(t, s.subscribe(hub, domain.SubscribeRequest{Start: domain.Start{Kind: domain.StartEarliest}}))
+	late := read(t, s.subscribe(hub, domain.SubscribeRequest{}))
+	require.Equal(t, domain.Subscribed{
+		Stream: "s", Next: domain.StreamPosition{Epoch: s.epoch, Offset: 3}, End: 3,
 	}, late.sub.Subscribed())
 	early.until(3)
 	s.append(2)
@@ -41,9 +41,9 @@ func TestHubWithTail(t *testing.T) {
 	hub, s := hubOn(t)
 	hub.Live()
 	s.append(3)
-	early := read(t, s.subscribe(hub, eventstore.SubscribeRequest{Start: eventstore.Start{Kind: eventstore.StartEarliest}}))
+	early := read(t, s.subscribe(hub, domain.SubscribeRequest{Start: domain.Start{Kind: domain.StartEarliest}}))
 	early.until(3)
-	late := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
+	late := read(t, s.subscribe(hub, domain.SubscribeRequest{}))
 	s.tell(hub, 3, 2) // the table does not have these messages
 	early.until(5)
 	late.until(5)
@@ -57,7 +57,7 @@ func TestHubBatchOfTail(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
 	hub.Live()
-	a, b := read(t, s.subscribe(hub, eventstore.SubscribeRequest{})), read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
+	a, b := read(t, s.subscribe(hub, domain.SubscribeRequest{})), read(t, s.subscribe(hub, domain.SubscribeRequest{}))
 	s.append(1)
 	s.copies(5)
 	s.append(1)
@@ -73,35 +73,35 @@ func TestSubscribeStarts(t *testing.T) {
 	hub, s := hubOn(t)
 	s.append(10)
 	s.trim(4)
-	position := func(n eventstore.Offset) *eventstore.StreamPosition {
-		return &eventstore.StreamPosition{Epoch: s.epoch, Offset: n}
+	position := func(n domain.Offset) *domain.StreamPosition {
+		return &domain.StreamPosition{Epoch: s.epoch, Offset: n}
 	}
 	for name, test := range map[string]struct {
-		start eventstore.Start
-		next  eventstore.Offset
+		start domain.Start
+		next  domain.Offset
 	}{
-		"latest":   {eventstore.Start{}, 10},
-		"earliest": {eventstore.Start{Kind: eventstore.StartEarliest}, 4},
+		"latest":   {domain.Start{}, 10},
+		"earliest": {domain.Start{Kind: domain.StartEarliest}, 4},
 		"offset":   {from(7), 7},
 		"first":    {from(4), 4},
 		"end":      {from(10), 10},
-		"epoch":    {eventstore.Start{Kind: eventstore.StartOffset, Offset: 7, Epoch: s.epoch}, 7},
-		"time":     {eventstore.Start{Kind: eventstore.StartTime}, 4},
+		"epoch":    {domain.Start{Kind: domain.StartOffset, Offset: 7, Epoch: s.epoch}, 7},
+		"time":     {domain.Start{Kind: domain.StartTime}, 4},
 	} {
-		sub := s.subscribe(hub, eventstore.SubscribeRequest{Start: test.start})
-		require.Equal(t, eventstore.Subscribed{Stream: "s", Next: *position(test.next), First: 4, End: 10}, sub.Subscribed(), name)
+		sub := s.subscribe(hub, domain.SubscribeRequest{Start: test.start})
+		require.Equal(t, domain.Subscribed{Stream: "s", Next: *position(test.next), First: 4, End: 10}, sub.Subscribed(), name)
 	}
 	for _, test := range []struct {
-		request eventstore.SubscribeRequest
-		code    eventstore.Code
-		resume  *eventstore.StreamPosition
+		request domain.SubscribeRequest
+		code    domain.Code
+		resume  *domain.StreamPosition
 	}{
-		{eventstore.SubscribeRequest{Start: from(3)}, eventstore.OffsetGone, position(4)},
-		{eventstore.SubscribeRequest{Start: from(11)}, eventstore.OffsetAhead, position(10)},
-		{eventstore.SubscribeRequest{Start: eventstore.Start{Epoch: s.epoch + 1}}, eventstore.EpochChanged, position(4)},
-		{eventstore.SubscribeRequest{Stream: "none"}, eventstore.ChannelNotFound, nil},
-		{eventstore.SubscribeRequest{Window: -1}, eventstore.InvalidField, nil},
-		{eventstore.SubscribeRequest{Pattern: "\xff"}, eventstore.InvalidField, nil},
+		{domain.SubscribeRequest{Start: from(3)}, domain.OffsetGone, position(4)},
+		{domain.SubscribeRequest{Start: from(11)}, domain.OffsetAhead, position(10)},
+		{domain.SubscribeRequest{Start: domain.Start{Epoch: s.epoch + 1}}, domain.EpochChanged, position(4)},
+		{domain.SubscribeRequest{Stream: "none"}, domain.ChannelNotFound, nil},
+		{domain.SubscribeRequest{Window: -1}, domain.InvalidField, nil},
+		{domain.SubscribeRequest{Pattern: "\xff"}, domain.InvalidField, nil},
 	} {
 		if test.request.Stream == "" {
 			test.request.Stream = "s"
@@ -117,11 +117,11 @@ func TestSubscribeStarts(t *testing.T) {
 func TestSkippedMessagesAreProgress(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
-	sub := s.subscribe(hub, eventstore.SubscribeRequest{Start: from(0), Pattern: "nobody.has.this"})
+	sub := s.subscribe(hub, domain.SubscribeRequest{Start: from(0), Pattern: "nobody.has.this"})
 	s.append(5)
 	within, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	for next := eventstore.Offset(0); next < 5; {
+	for next := domain.Offset(0); next < 5; {
 		batch, err := sub.Next(within, time.Hour)
 		require.NoError(t, err)
 		require.Empty(t, batch.Messages)
@@ -134,8 +134,8 @@ func TestSubscriptionPattern(t *testing.T) {
 	hub, s := hubOn(t)
 	hub.Live()
 	s.append(8)
-	sub := s.subscribe(hub, eventstore.SubscribeRequest{Start: from(0), Pattern: "a.*"})
-	var got []eventstore.Offset
+	sub := s.subscribe(hub, domain.SubscribeRequest{Start: from(0), Pattern: "a.*"})
+	var got []domain.Offset
 	for len(got) < 4 {
 		batch, err := next(ctx, sub)
 		require.NoError(t, err)
@@ -143,20 +143,20 @@ func TestSubscriptionPattern(t *testing.T) {
 			got = append(got, m.Offset)
 		}
 	}
-	require.Equal(t, []eventstore.Offset{1, 3, 5, 7}, got)
+	require.Equal(t, []domain.Offset{1, 3, 5, 7}, got)
 	s.tell(hub, 8, 1)
 	batch, err := sub.Next(ctx, soon)
 	require.NoError(t, err)
 	require.Empty(t, batch.Messages, "a sign of life")
-	require.Equal(t, eventstore.StreamPosition{Epoch: s.epoch, Offset: 9}, batch.Next)
-	require.Equal(t, eventstore.Offset(9), batch.End)
+	require.Equal(t, domain.StreamPosition{Epoch: s.epoch, Offset: 9}, batch.Next)
+	require.Equal(t, domain.Offset(9), batch.End)
 }
 
 func TestSubscriptionWindow(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
 	hub.Live()
-	sub := s.subscribe(hub, eventstore.SubscribeRequest{Window: 3})
+	sub := s.subscribe(hub, domain.SubscribeRequest{Window: 3})
 	r := read(t, sub)
 	s.tell(hub, 0, 10)
 	r.until(3)
@@ -181,7 +181,7 @@ func TestSubscriptionWindowInBytes(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
 	hub.Live()
-	sub := s.subscribe(hub, eventstore.SubscribeRequest{WindowBytes: 1})
+	sub := s.subscribe(hub, domain.SubscribeRequest{WindowBytes: 1})
 	r := read(t, sub)
 	s.tell(hub, 0, 2)
 	r.until(2)
@@ -201,13 +201,13 @@ func TestSubscriptionWindowInBytes(t *testing.T) {
 func TestSubscriptionEnds(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
-	sub := s.subscribe(hub, eventstore.SubscribeRequest{})
+	sub := s.subscribe(hub, domain.SubscribeRequest{})
 	ending, cancel := context.WithTimeout(ctx, soon)
 	defer cancel()
 	_, err := sub.Next(ending, 0)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 
-	closing := s.subscribe(hub, eventstore.SubscribeRequest{})
+	closing := s.subscribe(hub, domain.SubscribeRequest{})
 	ended := make(chan error)
 	go func() {
 		_, err := closing.Next(ctx, 0)
@@ -222,11 +222,11 @@ func TestSubscriptionEnds(t *testing.T) {
 		ended <- err
 	}()
 	hub.Stop()
-	requireCode(t, <-ended, eventstore.ShuttingDown, nil)
+	requireCode(t, <-ended, domain.ShuttingDown, nil)
 	_, err = sub.Next(ctx, 0)
-	requireCode(t, err, eventstore.ShuttingDown, nil)
-	_, err = hub.Subscribe(ctx, eventstore.SubscribeRequest{Stream: "s"})
-	requireCode(t, err, eventstore.ShuttingDown, nil)
+	requireCode(t, err, domain.ShuttingDown, nil)
+	_, err = hub.Subscribe(ctx, domain.SubscribeRequest{Stream: "s"})
+	requireCode(t, err, domain.ShuttingDown, nil)
 }
 
 // A subscription ends with an error if its stream is deleted, or deleted and declared
@@ -234,17 +234,17 @@ func TestSubscriptionEnds(t *testing.T) {
 func TestSubscriptionOfDeletedStream(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
-	waiting := s.subscribe(hub, eventstore.SubscribeRequest{})
+	waiting := s.subscribe(hub, domain.SubscribeRequest{})
 	s.delete()
 	_, err := next(ctx, waiting)
-	requireCode(t, err, eventstore.ChannelNotFound, nil)
+	requireCode(t, err, domain.ChannelNotFound, nil)
 
 	again := newStream(t, s.pool, "s")
 	hub.Live()
-	waiting = again.subscribe(hub, eventstore.SubscribeRequest{})
+	waiting = again.subscribe(hub, domain.SubscribeRequest{})
 	third := again.replace()
 	_, err = next(ctx, waiting)
-	requireCode(t, err, eventstore.EpochChanged, &eventstore.StreamPosition{Epoch: third.epoch})
+	requireCode(t, err, domain.EpochChanged, &domain.StreamPosition{Epoch: third.epoch})
 }
 
 // If retention overtakes a slow subscriber, the subscriber gets an error with the next
@@ -253,11 +253,11 @@ func TestSubscriptionOvertakenByRetention(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
 	s.append(10)
-	sub := s.subscribe(hub, eventstore.SubscribeRequest{Start: from(0)})
+	sub := s.subscribe(hub, domain.SubscribeRequest{Start: from(0)})
 	s.trim(5)
 	_, err := next(ctx, sub)
-	requireCode(t, err, eventstore.OffsetGone, &eventstore.StreamPosition{Epoch: s.epoch, Offset: 5})
-	read(t, s.subscribe(hub, eventstore.SubscribeRequest{Start: from(5)})).until(10)
+	requireCode(t, err, domain.OffsetGone, &domain.StreamPosition{Epoch: s.epoch, Offset: 5})
+	read(t, s.subscribe(hub, domain.SubscribeRequest{Start: from(5)})).until(10)
 }
 
 // After an erasure, the memory of the hub does not have the payload any more. A reader gets the
@@ -266,7 +266,7 @@ func TestHubForgetsErased(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
 	s.append(5)
-	earliest := eventstore.SubscribeRequest{Start: eventstore.Start{Kind: eventstore.StartEarliest}}
+	earliest := domain.SubscribeRequest{Start: domain.Start{Kind: domain.StartEarliest}}
 	read(t, s.subscribe(hub, earliest)).until(5) // this subscription keeps the stream's ring buffer in memory
 	s.append(3)
 	read(t, s.subscribe(hub, earliest)).until(8)
@@ -275,8 +275,8 @@ func TestHubForgetsErased(t *testing.T) {
 	require.Eventually(t, func() bool {
 		sub := s.subscribe(hub, earliest)
 		defer sub.Close()
-		var left []eventstore.Offset
-		for at := eventstore.Offset(0); at < 8; {
+		var left []domain.Offset
+		for at := domain.Offset(0); at < 8; {
 			batch, err := next(ctx, sub)
 			require.NoError(t, err)
 			for _, m := range batch.Messages {

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // idleLeaseTimeLeftSQL returns the time left on this broker's heartbeat, provided that its partition leases are all still idle
@@ -24,13 +24,13 @@ type idlePoints struct {
 	channels       []int32
 	names          []string
 	partitionCount int
-	oldestMember   eventstore.Position // member number of the oldest member
+	oldestMember   domain.Position // member number of the oldest member
 }
 
 // idlePointsOf returns the points of the members, if all of them are idle.
 func idlePointsOf(members []*membership) (idle idlePoints, all bool) {
 	type point struct {
-		channel eventstore.ChannelID
+		channel domain.ChannelID
 		name    string
 	}
 	known := make(map[point]bool, len(members))

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -73,7 +73,7 @@ func (l lab) publishAt(n int, at time.Time) {
 }
 
 // trim deletes the messages of the stream s before an offset.
-func (l lab) trim(first eventstore.Offset) {
+func (l lab) trim(first domain.Offset) {
 	l.t.Helper()
 	_, err := l.pool.Exec(ctx, `
 		update leat.streams s set first_offset = $1
@@ -81,7 +81,7 @@ func (l lab) trim(first eventstore.Offset) {
 	require.NoError(l.t, err)
 }
 
-func (l lab) epoch() (epoch eventstore.Position) {
+func (l lab) epoch() (epoch domain.Position) {
 	l.t.Helper()
 	err := l.pool.QueryRow(ctx, `select epoch from leat.channels where name = 's' and deleted_at is null`).Scan(&epoch)
 	require.NoError(l.t, err)
@@ -99,14 +99,14 @@ func (l lab) verify() {
 }
 
 // positions returns the positions of a point of the stream s.
-func (l lab) positions(point string) []eventstore.Offset {
+func (l lab) positions(point string) []domain.Offset {
 	l.t.Helper()
 	rows, err := l.pool.Query(ctx, `
 		select p.next_offset from leat.point_cursors p
 		join leat.channels c on c.id = p.channel_id and c.name = 's' and c.deleted_at is null
 		where p.name = $1 order by p.partition`, point)
 	require.NoError(l.t, err)
-	list, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.Offset])
+	list, err := pgx.CollectRows(rows, pgx.RowTo[domain.Offset])
 	require.NoError(l.t, err)
 	return list
 }
@@ -136,18 +136,18 @@ func (l lab) hold(statements ...string) (release func()) {
 	return release
 }
 
-func (l lab) declare(point string, start eventstore.Start) {
+func (l lab) declare(point string, start domain.Start) {
 	l.t.Helper()
 	created, err := l.Declare(ctx, "test", "s", point, 0, start)
 	require.NoError(l.t, err)
 	require.True(l.t, created)
 }
 
-func (l lab) commit(offset eventstore.Offset) error {
-	return l.Commit(ctx, "test", "s", "p", none, eventstore.StreamPosition{Offset: offset})
+func (l lab) commit(offset domain.Offset) error {
+	return l.Commit(ctx, "test", "s", "p", none, domain.StreamPosition{Offset: offset})
 }
 
-func (l lab) join(r eventstore.SubscribeRequest) replication.Member {
+func (l lab) join(r domain.SubscribeRequest) replication.Member {
 	l.t.Helper()
 	r.Stream = "s"
 	if r.Point == "" {
@@ -158,7 +158,7 @@ func (l lab) join(r eventstore.SubscribeRequest) replication.Member {
 	return m
 }
 
-func nextOf(t testing.TB, m replication.Member) eventstore.Offset {
+func nextOf(t testing.TB, m replication.Member) domain.Offset {
 	t.Helper()
 	next, err := m.Next()
 	require.NoError(t, err)
@@ -182,15 +182,15 @@ func ends(t testing.TB, m replication.Member) error {
 	}
 }
 
-func refused(t testing.TB, code eventstore.Code, err error) {
+func refused(t testing.TB, code domain.Code, err error) {
 	t.Helper()
 	_ = refusal(t, code, err)
 }
 
 // refusal checks that an error has this code.
-func refusal(t testing.TB, code eventstore.Code, err error) eventstore.Error {
+func refusal(t testing.TB, code domain.Code, err error) domain.Error {
 	t.Helper()
-	var e *eventstore.Error
+	var e *domain.Error
 	require.ErrorAs(t, err, &e)
 	require.Equal(t, code, e.Code, "%v", err)
 	require.NotEmpty(t, e.Message)
@@ -198,10 +198,10 @@ func refusal(t testing.TB, code eventstore.Code, err error) eventstore.Error {
 }
 
 var (
-	earliest = eventstore.Start{Kind: eventstore.StartEarliest}
-	latest   = eventstore.Start{Kind: eventstore.StartLatest}
+	earliest = domain.Start{Kind: domain.StartEarliest}
+	latest   = domain.Start{Kind: domain.StartLatest}
 )
 
-func at(offset eventstore.Offset) eventstore.Start {
-	return eventstore.Start{Kind: eventstore.StartOffset, Offset: offset}
+func at(offset domain.Offset) domain.Start {
+	return domain.Start{Kind: domain.StartOffset, Offset: offset}
 }

@@ -4,20 +4,20 @@ import (
 	"errors"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // invisibleRange is a range of messages that a ring has, but that a poll has not found in the log table. That is normal if
 // they were committed during the poll. It persists if the database has lost committed messages: after the promotion of a
 // standby, or a crash with fsync off.
 type invisibleRange struct {
-	end   eventstore.Offset // the stream's end offset as seen in the WAL, which the log table should reach
+	end   domain.Offset // the stream's end offset as seen in the WAL, which the log table should reach
 	since time.Time
 }
 
 // invisibleTooLong reports whether a message seen in the WAL has been missing from the log table for longer than the timeout.
 // Newer messages do not count, because each poll of a busy stream misses a few.
-func (r *ring) invisibleTooLong(end eventstore.Offset, now time.Time, timeout time.Duration) bool {
+func (r *ring) invisibleTooLong(end domain.Offset, now time.Time, timeout time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -38,7 +38,7 @@ func (h *Hub) failAfterLostCommits(r *ring, s streamState) {
 	h.config.Logger.Error("a stream has lost committed messages: its subscriptions end",
 		"stream", s.name, "told", r.bounds().end, "end", s.end)
 	h.removeRing(r)
-	r.fail(lostCommitsError(s.name, eventstore.StreamPosition{Epoch: s.epoch, Offset: s.end}))
+	r.fail(lostCommitsError(s.name, domain.StreamPosition{Epoch: s.epoch, Offset: s.end}))
 }
 
 // removeRing removes a ring from the hub, so that the next subscription makes a new ring.
@@ -50,8 +50,8 @@ func (h *Hub) removeRing(r *ring) {
 	}
 }
 
-func lostCommitsError(name string, end eventstore.StreamPosition) *eventstore.Error {
-	e := eventstore.NewError(eventstore.OffsetAhead,
+func lostCommitsError(name string, end domain.StreamPosition) *domain.Error {
+	e := domain.NewError(domain.OffsetAhead,
 		"The database has lost committed messages of the stream %q, from offset %d on: a standby without them was promoted, "+
 			"or the database crashed without fsync. Continue from there, and check what happened to the lost messages.", name, end.Offset)
 	e.Resume = &end
@@ -62,11 +62,11 @@ func lostCommitsError(name string, end eventstore.StreamPosition) *eventstore.Er
 // messages that the database lost, it is told to resume at its own position.
 func (s *Subscription) translateRingError(err error) error {
 	next := s.nextOffset()
-	e, ok := errors.AsType[*eventstore.Error](err)
+	e, ok := errors.AsType[*domain.Error](err)
 	if ok && errors.Is(err, errDatabaseRestored) && e.Resume != nil && next <= e.Resume.Offset {
 		return resubscribeError(s.stream.name)
 	}
-	if !ok || e.Code != eventstore.OffsetAhead || e.Resume == nil || e.Resume.Offset <= next {
+	if !ok || e.Code != domain.OffsetAhead || e.Resume == nil || e.Resume.Offset <= next {
 		return err
 	}
 	mine := *e

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -20,24 +20,24 @@ func TestLostCommitsEndSubscriptions(t *testing.T) {
 	s := newStream(t, pool, "s")
 	hub.Live()
 	s.append(10)
-	ahead := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
-	window := s.subscribe(hub, eventstore.SubscribeRequest{Start: from(3), Window: 2})
+	ahead := read(t, s.subscribe(hub, domain.SubscribeRequest{}))
+	window := s.subscribe(hub, domain.SubscribeRequest{Start: from(3), Window: 2})
 	read(t, window).until(5)
-	waits := s.subscribe(hub, eventstore.SubscribeRequest{Start: from(10)})
+	waits := s.subscribe(hub, domain.SubscribeRequest{Start: from(10)})
 	s.tell(hub, 10, 5) // announce messages that the log table does not have
 	ahead.until(15)
 	hub.Batch(s.channel, 15, 5)
 	hub.Flush()
 	for _, sub := range []*replication.Subscription{ahead.sub, waits} {
 		err := ended(t, sub)
-		requireCode(t, err, eventstore.OffsetAhead, &eventstore.StreamPosition{Epoch: s.epoch, Offset: 10})
+		requireCode(t, err, domain.OffsetAhead, &domain.StreamPosition{Epoch: s.epoch, Offset: 10})
 		require.ErrorContains(t, err, "lost")
 	}
-	requireCode(t, ended(t, window), eventstore.OffsetAhead, &eventstore.StreamPosition{Epoch: s.epoch, Offset: 5})
-	again := read(t, s.subscribe(hub, eventstore.SubscribeRequest{Start: from(10)}))
+	requireCode(t, ended(t, window), domain.OffsetAhead, &domain.StreamPosition{Epoch: s.epoch, Offset: 5})
+	again := read(t, s.subscribe(hub, domain.SubscribeRequest{Start: from(10)}))
 	waits.Close() // closing a subscription of the old ring must not affect the new one
-	_, err := hub.Subscribe(ctx, eventstore.SubscribeRequest{Stream: "s", Start: from(15)})
-	requireCode(t, err, eventstore.OffsetAhead, &eventstore.StreamPosition{Epoch: s.epoch, Offset: 10})
+	_, err := hub.Subscribe(ctx, domain.SubscribeRequest{Stream: "s", Start: from(15)})
+	requireCode(t, err, domain.OffsetAhead, &domain.StreamPosition{Epoch: s.epoch, Offset: 10})
 	s.append(3)
 	s.tell(hub, 10, 3)
 	again.until(13)
@@ -61,7 +61,7 @@ func TestNothingLostYet(t *testing.T) {
 	hub := replication.NewHub(replication.HubConfig{Pool: pool, Logger: quiet, LostAfter: time.Nanosecond})
 	s := newStream(t, pool, "s")
 	hub.Live()
-	r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
+	r := read(t, s.subscribe(hub, domain.SubscribeRequest{}))
 	s.tell(hub, 0, 1)
 	for range 5 {
 		require.NoError(t, hub.Poll(ctx, s.channel))
@@ -72,5 +72,5 @@ func TestNothingLostYet(t *testing.T) {
 	for range 2 {
 		require.NoError(t, hub.Poll(ctx, s.channel))
 	}
-	requireCode(t, ended(t, r.sub), eventstore.OffsetAhead, s.at(s.next))
+	requireCode(t, ended(t, r.sub), domain.OffsetAhead, s.at(s.next))
 }

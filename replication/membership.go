@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -21,16 +21,16 @@ type membership struct {
 	point      string
 	memberName string
 	actor      string
-	channel    eventstore.ChannelID
-	epoch      eventstore.Position
+	channel    domain.ChannelID
+	epoch      domain.Position
 	// partitionCount is the number of the point's partitions; 1 without a group.
 	partitionCount int
 	inGroup        bool // the point has several partitions, or is single-active
 	// pointExisted reports whether the point existed before.
 	pointExisted                       bool
-	firstOffsetAtJoin, endOffsetAtJoin eventstore.Offset   // the stream's offset range at the time of joining
-	pointGeneration                    eventstore.Position // the point's generation, which a reset changes
-	memberNumber                       eventstore.Position // the member's number, which increases with each join
+	firstOffsetAtJoin, endOffsetAtJoin domain.Offset   // the stream's offset range at the time of joining
+	pointGeneration                    domain.Position // the point's generation, which a reset changes
+	memberNumber                       domain.Position // the member's number, which increases with each join
 
 	filter     messageFilter // the point's message filter when the member joined
 	keyPattern string        // the subscription's key pattern, as stored in leat.points
@@ -48,16 +48,16 @@ type membership struct {
 	leases              map[int]lease // by partition
 	leasesInUse         map[int]lease // the leases with which the subscription reads
 	// drainingLeases holds, by partition, the revoked leases whose messages the subscriber may still be processing.
-	drainingLeases map[int]eventstore.Position
+	drainingLeases map[int]domain.Position
 	// skippedRange returns a range of offsets with nothing left to process for a partition. The broker may advance the
 	// partition's cursor past them without a commit from the subscriber.
-	skippedRange func(partition int, of eventstore.Position) (from, to eventstore.Offset)
+	skippedRange func(partition int, of domain.Position) (from, to domain.Offset)
 }
 
 // lease is the right to read a partition.
 type lease struct {
-	id                 eventstore.Position
-	nextOffset         eventstore.Offset // the next offset to read
+	id                 domain.Position
+	nextOffset         domain.Offset // the next offset to read
 	expiresAt          time.Time
 	renewedByHeartbeat bool // this broker's heartbeat keeps it alive
 	handoverRequested  bool // another member waits for the partition, so this member must stop reading it
@@ -69,13 +69,13 @@ from leat_core.join_point($1, $2, nullif($3, 0), $4, $5, $6, nullif($7::bigint, 
 
 // joinedPoint is the response of leat_core.join_point.
 type joinedPoint struct {
-	Channel    eventstore.ChannelID
-	Epoch      eventstore.Position
-	First, End eventstore.Offset
+	Channel    domain.ChannelID
+	Epoch      domain.Position
+	First, End domain.Offset
 	Created    bool
 	Partitions int
-	Generation eventstore.Position
-	Joined     eventstore.Position
+	Generation domain.Position
+	Joined     domain.Position
 	Match      *spec.Match
 	Grouped    bool
 }
@@ -83,7 +83,7 @@ type joinedPoint struct {
 // join makes a subscription a member of the request's point, and makes the point if it does
 // not exist. A point without a group changes to the new member at once. If the stream no
 // longer has the next message, join returns offset_gone.
-func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*membership, error) {
+func (p *Points) join(ctx context.Context, r domain.SubscribeRequest) (*membership, error) {
 	if err := validatePointArgs(r.Actor, r.Stream, r.Point); err != nil {
 		return nil, err
 	}
@@ -110,7 +110,7 @@ func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*memb
 		points: p, stream: r.Stream, point: r.Point, memberName: r.Member, actor: r.Actor,
 		channel: j.Channel, epoch: j.Epoch, partitionCount: j.Partitions, pointExisted: !j.Created, firstOffsetAtJoin: j.First, endOffsetAtJoin: j.End,
 		pointGeneration: j.Generation, memberNumber: j.Joined, changes: make(chan struct{}, 1),
-		confirmsHandover: r.Handover, drainingLeases: map[int]eventstore.Position{}, keyPattern: normalizeKeyPattern(r.Pattern),
+		confirmsHandover: r.Handover, drainingLeases: map[int]domain.Position{}, keyPattern: normalizeKeyPattern(r.Pattern),
 		inGroup: j.Grouped,
 	}
 	if m.filter, err = filterOf(j.Match); err == nil {
@@ -183,9 +183,9 @@ func (m *membership) releasablePartitions() (partitions []int) {
 
 // handOver releases a revoked partition once the subscriber has finished with it, after a final commit. If the commit
 // fails, the next owner gets the messages again.
-func (m *membership) handOver(ctx context.Context, by eventstore.Lease, last *eventstore.Offset) (err error) {
+func (m *membership) handOver(ctx context.Context, by domain.Lease, last *domain.Offset) (err error) {
 	if last != nil {
-		err = m.commit(ctx, by.Partition, by.Generation, eventstore.StreamPosition{Epoch: m.epoch, Offset: *last})
+		err = m.commit(ctx, by.Partition, by.Generation, domain.StreamPosition{Epoch: m.epoch, Offset: *last})
 	}
 	m.mu.Lock()
 	if m.drainingLeases[by.Partition] == by.Generation {
@@ -198,7 +198,7 @@ func (m *membership) handOver(ctx context.Context, by eventstore.Lease, last *ev
 
 // setSkippedRangeFunc registers a callback that reports a range of offsets with nothing left to process for a partition, so that the
 // partition's cursor can be advanced past it.
-func (m *membership) setSkippedRangeFunc(passed func(partition int, by eventstore.Position) (from, to eventstore.Offset)) {
+func (m *membership) setSkippedRangeFunc(passed func(partition int, by domain.Position) (from, to domain.Offset)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.skippedRange = passed
@@ -268,7 +268,7 @@ func (m *membership) dueCommits(move bool) (commits []*offsetCommit) {
 	return commits
 }
 
-func (m *membership) newCommit(partition int, by eventstore.Position, last eventstore.Offset) *offsetCommit {
+func (m *membership) newCommit(partition int, by domain.Position, last domain.Offset) *offsetCommit {
 	return &offsetCommit{
 		channel: m.channel, stream: m.stream, point: m.point, partition: partition, lastOffset: last, leaseID: by, actor: m.actor,
 	}
@@ -277,7 +277,7 @@ func (m *membership) newCommit(partition int, by eventstore.Position, last event
 // commit notes durably that a member has processed a partition up to and including an
 // offset. The database refuses it with point_taken if another member has got the partition
 // since the lease began.
-func (m *membership) commit(ctx context.Context, partition int, by eventstore.Position, last eventstore.StreamPosition) error {
+func (m *membership) commit(ctx context.Context, partition int, by domain.Position, last domain.StreamPosition) error {
 	if _, err := m.readableLeases(); err != nil {
 		return err
 	}
@@ -362,13 +362,13 @@ func (m *membership) applyCursors(asked time.Time, cursors []cursorState) (wante
 func (m *membership) terminationError(cursors []cursorState) error {
 	switch c := cursors[0]; {
 	case c.Gone:
-		return eventstore.NewError(eventstore.ChannelNotFound, "Stream %s was deleted.", m.stream)
+		return domain.NewError(domain.ChannelNotFound, "Stream %s was deleted.", m.stream)
 	case c.Generation == 0:
-		return eventstore.NewError(eventstore.PointNotFound, "Point %s of stream %s was deleted.", m.point, m.stream)
+		return domain.NewError(domain.PointNotFound, "Point %s of stream %s was deleted.", m.point, m.stream)
 	case c.Generation != m.pointGeneration:
 		return pointMovedError(m.point)
 	case !m.inGroup && c.Lease < m.memberNumber:
-		return eventstore.NewError(eventstore.DatabaseUnavailable,
+		return domain.NewError(domain.DatabaseUnavailable,
 			"The database has lost the reader of point %s: a standby was promoted, or a backup was restored. Connect again.", m.point)
 	case !m.inGroup && c.Owner != m.memberNumber:
 		return pointTakenError(m.point)
@@ -377,10 +377,10 @@ func (m *membership) terminationError(cursors []cursorState) error {
 		return pointTakenError(m.point)
 	}
 	if slices.ContainsFunc(cursors, func(c cursorState) bool { return c.Owner == m.memberNumber && c.Successor == c.Owner }) {
-		return eventstore.NewError(eventstore.ConsumerDisconnected, "An operator has disconnected %s from point %s.", m.memberName, m.point)
+		return domain.NewError(domain.ConsumerDisconnected, "An operator has disconnected %s from point %s.", m.memberName, m.point)
 	}
 	if m.inGroup && cursors[0].Pattern != m.keyPattern { // the group's pattern changed; rejoining checks for a conflict
-		return eventstore.NewError(eventstore.PointMoved, "Group %s reads with another key pattern now: connect again.", m.point)
+		return domain.NewError(domain.PointMoved, "Group %s reads with another key pattern now: connect again.", m.point)
 	}
 	return nil
 }

@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // A member that joins while another asks for its partition keeps it until its subscriber has confirmed the handover.
@@ -13,7 +13,7 @@ func TestPartitionIsKeptUntilItsHandover(t *testing.T) {
 	t.Parallel()
 	m := &membership{
 		confirmsHandover: true, changes: make(chan struct{}, 1),
-		leases: map[int]lease{0: {id: 7, handoverRequested: true}}, drainingLeases: map[int]eventstore.Position{},
+		leases: map[int]lease{0: {id: 7, handoverRequested: true}}, drainingLeases: map[int]domain.Position{},
 	}
 	require.Empty(t, m.releasablePartitions(), "the subscription has not begun")
 	for _, readable := range []int{1, 0} {

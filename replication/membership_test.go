@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // A newer reader gets a point at once. The older reader gets an error, and its commits have
@@ -26,15 +26,15 @@ func TestTakeover(t *testing.T) {
 				other.running(t)
 			}
 			l.publish(10)
-			first := l.join(eventstore.SubscribeRequest{Start: earliest})
-			require.NoError(t, first.Commit(ctx, map[int]eventstore.Offset{0: 2}))
-			second := other.join(eventstore.SubscribeRequest{})
+			first := l.join(domain.SubscribeRequest{Start: earliest})
+			require.NoError(t, first.Commit(ctx, map[int]domain.Offset{0: 2}))
+			second := other.join(domain.SubscribeRequest{})
 			require.EqualValues(t, 3, nextOf(t, second))
-			refused(t, eventstore.PointTaken, first.Commit(ctx, map[int]eventstore.Offset{0: 5}))
-			require.Equal(t, []eventstore.Offset{3}, l.positions("p"))
-			refused(t, eventstore.PointTaken, ends(t, first))
+			refused(t, domain.PointTaken, first.Commit(ctx, map[int]domain.Offset{0: 5}))
+			require.Equal(t, []domain.Offset{3}, l.positions("p"))
+			refused(t, domain.PointTaken, ends(t, first))
 			first.Leave()
-			require.NoError(t, second.Commit(ctx, map[int]eventstore.Offset{0: 7}))
+			require.NoError(t, second.Commit(ctx, map[int]domain.Offset{0: 7}))
 			require.NoError(t, l.commit(8), "an operator's commit counts")
 			second.Leave()
 			require.Eventually(t, func() bool { return l.holders() == 0 }, timeout, 5*time.Millisecond)
@@ -57,7 +57,7 @@ func TestTakeoverRace(t *testing.T) {
 	l.publish(2000)
 	l.declare("p", earliest)
 	var mu sync.Mutex
-	var committed eventstore.Offset
+	var committed domain.Offset
 	var group sync.WaitGroup
 	for i := range 6 {
 		broker := []lab{l, other}[i%2]
@@ -66,7 +66,7 @@ func TestTakeoverRace(t *testing.T) {
 				mu.Lock()
 				floor := committed
 				mu.Unlock()
-				m := broker.join(eventstore.SubscribeRequest{})
+				m := broker.join(domain.SubscribeRequest{})
 				next, err := m.Next()
 				if err != nil {
 					continue
@@ -75,7 +75,7 @@ func TestTakeoverRace(t *testing.T) {
 					l.t.Errorf("begins at %d, after a commit up to %d", next[0], floor)
 				}
 				for last := next[0]; last < next[0]+20; last += 4 {
-					if err := m.Commit(ctx, map[int]eventstore.Offset{0: last}); err != nil {
+					if err := m.Commit(ctx, map[int]domain.Offset{0: last}); err != nil {
 						break
 					}
 					mu.Lock()
@@ -95,37 +95,37 @@ func TestResetEndsReaders(t *testing.T) {
 	t.Parallel()
 	l := newLab(t).running(t)
 	l.publish(10)
-	m := l.join(eventstore.SubscribeRequest{Start: earliest})
-	require.NoError(t, m.Commit(ctx, map[int]eventstore.Offset{0: 7}))
+	m := l.join(domain.SubscribeRequest{Start: earliest})
+	require.NoError(t, m.Commit(ctx, map[int]domain.Offset{0: 7}))
 	require.NoError(t, l.another().Reset(ctx, "test", "s", "p", at(2)))
-	refused(t, eventstore.PointMoved, m.Commit(ctx, map[int]eventstore.Offset{0: 8}))
-	refused(t, eventstore.PointMoved, ends(t, m))
-	require.Equal(t, []eventstore.Offset{2}, l.positions("p"))
-	require.EqualValues(t, 2, nextOf(t, l.join(eventstore.SubscribeRequest{})))
+	refused(t, domain.PointMoved, m.Commit(ctx, map[int]domain.Offset{0: 8}))
+	refused(t, domain.PointMoved, ends(t, m))
+	require.Equal(t, []domain.Offset{2}, l.positions("p"))
+	require.EqualValues(t, 2, nextOf(t, l.join(domain.SubscribeRequest{})))
 }
 
 func TestDeleteEndsReaders(t *testing.T) {
 	t.Parallel()
 	l := newLab(t).running(t)
 	l.publish(10)
-	m := l.join(eventstore.SubscribeRequest{})
+	m := l.join(domain.SubscribeRequest{})
 	require.NoError(t, l.another().Delete(ctx, "test", "s", "p"))
-	refused(t, eventstore.PointNotFound, m.Commit(ctx, map[int]eventstore.Offset{0: 8}))
-	refused(t, eventstore.PointNotFound, ends(t, m))
+	refused(t, domain.PointNotFound, m.Commit(ctx, map[int]domain.Offset{0: 8}))
+	refused(t, domain.PointNotFound, ends(t, m))
 	require.Empty(t, l.positions("p"))
 	require.Contains(t, l.events(), `point.deleted {"point": "p"}`)
 
 	// Points are deleted with their stream. A later point with the same name is a new one.
-	m = l.join(eventstore.SubscribeRequest{Start: earliest})
+	m = l.join(domain.SubscribeRequest{Start: earliest})
 	epoch := m.Epoch()
 	dropStream(t, l.pool)
-	refused(t, eventstore.ChannelNotFound, ends(t, m))
+	refused(t, domain.ChannelNotFound, ends(t, m))
 	declareStream(t, l.pool)
-	_, err := l.Join(ctx, eventstore.SubscribeRequest{Stream: "s", Point: "p", Start: eventstore.Start{Kind: eventstore.StartOffset, Epoch: epoch}})
-	refused(t, eventstore.EpochChanged, err)
-	m = l.join(eventstore.SubscribeRequest{})
+	_, err := l.Join(ctx, domain.SubscribeRequest{Stream: "s", Point: "p", Start: domain.Start{Kind: domain.StartOffset, Epoch: epoch}})
+	refused(t, domain.EpochChanged, err)
+	m = l.join(domain.SubscribeRequest{})
 	require.False(t, m.Resumed())
-	refused(t, eventstore.EpochChanged, m.CommitAt(ctx, epoch, map[int]eventstore.Offset{0: 1}))
+	refused(t, domain.EpochChanged, m.CommitAt(ctx, epoch, map[int]domain.Offset{0: 1}))
 }
 
 // G7: a join whose next message has been deleted is refused with the first available
@@ -134,14 +134,14 @@ func TestG7ResumeBelowRetention(t *testing.T) {
 	t.Parallel()
 	l := newLab(t).running(t)
 	l.publish(10)
-	m := l.join(eventstore.SubscribeRequest{Start: earliest})
-	require.NoError(t, m.Commit(ctx, map[int]eventstore.Offset{0: 2}))
+	m := l.join(domain.SubscribeRequest{Start: earliest})
+	require.NoError(t, m.Commit(ctx, map[int]domain.Offset{0: 2}))
 	l.trim(5)
-	_, err := l.another().Join(ctx, eventstore.SubscribeRequest{Stream: "s", Point: "p"})
-	e := refusal(t, eventstore.OffsetGone, err)
-	require.Equal(t, &eventstore.StreamPosition{Epoch: l.epoch(), Offset: 5}, e.Resume)
-	require.Equal(t, []eventstore.Offset{3}, l.positions("p"))
-	require.NoError(t, m.Commit(ctx, map[int]eventstore.Offset{0: 3}), "who could not join has not taken it over")
+	_, err := l.another().Join(ctx, domain.SubscribeRequest{Stream: "s", Point: "p"})
+	e := refusal(t, domain.OffsetGone, err)
+	require.Equal(t, &domain.StreamPosition{Epoch: l.epoch(), Offset: 5}, e.Resume)
+	require.Equal(t, []domain.Offset{3}, l.positions("p"))
+	require.NoError(t, m.Commit(ctx, map[int]domain.Offset{0: 3}), "who could not join has not taken it over")
 	require.NoError(t, l.Reset(ctx, "test", "s", "p", earliest))
-	require.EqualValues(t, 5, nextOf(t, l.join(eventstore.SubscribeRequest{})))
+	require.EqualValues(t, 5, nextOf(t, l.join(domain.SubscribeRequest{})))
 }

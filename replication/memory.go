@@ -1,7 +1,7 @@
 package replication
 
 import (
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 	"leat/eventstore/streamlog"
 )
@@ -19,7 +19,7 @@ func pageMemory(p streamlog.Page) int {
 }
 
 // sharedBatchMemory returns the memory that one more subscriber needs for messages of the ring: the transport's copy, in base64.
-func sharedBatchMemory(messages []*eventstore.StreamMessage) int {
+func sharedBatchMemory(messages []*domain.StreamMessage) int {
 	size := 0
 	for _, m := range messages {
 		size += m.Size()
@@ -29,7 +29,7 @@ func sharedBatchMemory(messages []*eventstore.StreamMessage) int {
 
 // fitIntoBudget returns as many messages of the ring as the read budget has room for. If that is none, the first one has
 // to wait for its turn, like a page.
-func (s *Subscription) fitIntoBudget(messages []*eventstore.StreamMessage) []*eventstore.StreamMessage {
+func (s *Subscription) fitIntoBudget(messages []*domain.StreamMessage) []*domain.StreamMessage {
 	bytes := sharedBatchMemory(messages)
 	if bytes <= readbudget.Allowance {
 		return messages

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 	"leat/migrations/dbtest"
 	"leat/replication"
@@ -19,14 +19,14 @@ func (s *stream) appendLarge(n, bytes int) {
 	s.t.Helper()
 	_, err := s.pool.Exec(ctx, write, s.channel, n, keys, bytes)
 	require.NoError(s.t, err)
-	s.next += eventstore.Offset(n)
+	s.next += domain.Offset(n)
 }
 
 func TestSubscriptionLetsGoOfAFinishedPage(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
 	s.append(10)
-	sub := s.subscribe(hub, eventstore.SubscribeRequest{Start: from(0)})
+	sub := s.subscribe(hub, domain.SubscribeRequest{Start: from(0)})
 	batch, err := next(ctx, sub)
 	require.NoError(t, err)
 	require.Len(t, batch.Messages, 10)
@@ -43,7 +43,7 @@ func TestSubscriptionLetsGoOfAFinishedPage(t *testing.T) {
 func TestLargeMessageOfTheRingWaitsForMemory(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
-	first, second := s.subscribe(hub, eventstore.SubscribeRequest{}), s.subscribe(hub, eventstore.SubscribeRequest{})
+	first, second := s.subscribe(hub, domain.SubscribeRequest{}), s.subscribe(hub, domain.SubscribeRequest{})
 	s.appendLarge(1, 1<<20)
 	hub.Poke(s.channel)
 	shared, err := next(ctx, first)
@@ -76,14 +76,14 @@ func TestFullWindowsYieldTheirPages_Long(t *testing.T) {
 		s.appendLarge(1, 1<<20)
 	}
 	subs := make([]*replication.Subscription, 3)
-	receive := func(sub *replication.Subscription, offset eventstore.Offset) {
+	receive := func(sub *replication.Subscription, offset domain.Offset) {
 		batch, err := next(ctx, sub)
 		require.NoError(t, err)
 		require.Len(t, batch.Messages, 1)
 		require.Equal(t, offset, batch.Messages[0].Offset)
 	}
 	for i := range subs { // each holds a page with a large message that it cannot deliver, and two fill the budget
-		subs[i] = s.subscribe(hub, eventstore.SubscribeRequest{Start: from(0), Window: 1})
+		subs[i] = s.subscribe(hub, domain.SubscribeRequest{Start: from(0), Window: 1})
 		receive(subs[i], 0)
 	}
 	subs[2].Close()

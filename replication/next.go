@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/streamlog"
 )
 
@@ -17,9 +17,9 @@ const skipReportDelay = time.Second
 
 // Next waits for messages, and returns as many as the flow-control window allows. After idle (0 means never), it
 // returns an empty batch, so that the caller can send a heartbeat. It returns one sooner after skipping messages that
-// did not match, and when its point is paused or resumed. An *eventstore.Error ends the subscription and gives the
+// did not match, and when its point is paused or resumed. An *domain.Error ends the subscription and gives the
 // reason. While the database is unavailable, Next waits.
-func (s *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore.StreamBatch, error) {
+func (s *Subscription) Next(ctx context.Context, idle time.Duration) (domain.StreamBatch, error) {
 	var (
 		deadline <-chan time.Time
 		timer    *time.Timer
@@ -49,9 +49,9 @@ func (s *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore
 		}
 		select {
 		case <-ctx.Done():
-			return eventstore.StreamBatch{}, ctx.Err()
+			return domain.StreamBatch{}, ctx.Err()
 		case <-s.closed:
-			return eventstore.StreamBatch{}, ErrClosed
+			return domain.StreamBatch{}, ErrClosed
 		case <-deadline:
 			return s.newBatch(nil, nil), nil
 		case <-w.wake:
@@ -80,7 +80,7 @@ var closedChan = func() chan struct{} {
 
 // tryNextBatch makes one non-blocking attempt to produce the next batch. If none is available, it returns what Next should wait
 // for.
-func (s *Subscription) tryNextBatch() (batch eventstore.StreamBatch, w waitCondition, err error) {
+func (s *Subscription) tryNextBatch() (batch domain.StreamBatch, w waitCondition, err error) {
 	if s.err != nil {
 		return batch, w, s.err
 	}
@@ -178,14 +178,14 @@ func (s *Subscription) freeWindowBytes() int {
 }
 
 // nextMessages returns the next messages, if the ring or a page has them.
-func (s *Subscription) nextMessages(room int) ([]*eventstore.StreamMessage, waitCondition, error) {
+func (s *Subscription) nextMessages(room int) ([]*domain.StreamMessage, waitCondition, error) {
 	s.discardPrefetchedBelow(s.nextOffset()) // otherwise an outdated page would delay the next one
 	if err := s.advancePage(); err != nil {
 		return nil, waitCondition{}, err
 	}
 	next := s.nextOffset()
 	var (
-		messages []*eventstore.StreamMessage
+		messages []*domain.StreamMessage
 		at       ringBounds
 		err      error
 	)
@@ -223,7 +223,7 @@ func (s *Subscription) nextMessages(room int) ([]*eventstore.StreamMessage, wait
 
 // discardPrefetchedBelow discards prefetched messages below the given offset, to which a commit or a partition reassignment may have
 // moved the subscription.
-func (s *Subscription) discardPrefetchedBelow(next eventstore.Offset) {
+func (s *Subscription) discardPrefetchedBelow(next domain.Offset) {
 	for len(s.page) > 0 && s.page[0].Offset < next {
 		s.page = s.page[1:]
 	}
@@ -236,7 +236,7 @@ func (s *Subscription) discardPrefetchedBelow(next eventstore.Offset) {
 }
 
 // batchLength returns how many of the messages fit into a batch.
-func batchLength(messages []*eventstore.StreamMessage, room, maxBytes int) int {
+func batchLength(messages []*domain.StreamMessage, room, maxBytes int) int {
 	bytes := 0
 	for i, m := range messages {
 		if bytes += len(m.Payload) + len(m.Headers); i == room || (i > 0 && bytes > maxBytes) {
@@ -246,19 +246,19 @@ func batchLength(messages []*eventstore.StreamMessage, room, maxBytes int) int {
 	return len(messages)
 }
 
-func (s *Subscription) nextOffset() eventstore.Offset {
+func (s *Subscription) nextOffset() domain.Offset {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.next
 }
 
-func (s *Subscription) positionAt(n eventstore.Offset) eventstore.StreamPosition {
-	return eventstore.StreamPosition{Epoch: s.stream.epoch, Offset: n}
+func (s *Subscription) positionAt(n domain.Offset) domain.StreamPosition {
+	return domain.StreamPosition{Epoch: s.stream.epoch, Offset: n}
 }
 
 // advanceAndFilter advances the subscription past the messages, and returns those that the subscriber gets. For a group member,
 // it also returns the lease of each message.
-func (s *Subscription) advanceAndFilter(messages []*eventstore.StreamMessage) ([]*eventstore.StreamMessage, []eventstore.Lease) {
+func (s *Subscription) advanceAndFilter(messages []*domain.StreamMessage) ([]*domain.StreamMessage, []domain.Lease) {
 	last := messages[len(messages)-1]
 	if s.pageCursor.Next <= last.Offset { // the messages came from the ring buffer, so the table cursor must catch up
 		s.pageCursor = streamlog.Cursor{Channel: s.stream.channel, Next: last.Offset + 1}
@@ -271,8 +271,8 @@ func (s *Subscription) advanceAndFilter(messages []*eventstore.StreamMessage) ([
 	if s.inConsumerGroup() {
 		partitions = s.membership.partitionCount
 	}
-	var leases []eventstore.Lease
-	messages = slices.DeleteFunc(messages, func(m *eventstore.StreamMessage) bool {
+	var leases []domain.Lease
+	messages = slices.DeleteFunc(messages, func(m *domain.StreamMessage) bool {
 		partition := partitionOf(m.RoutingKey, partitions)
 		sh := s.partitions[partition]
 		if sh == nil || m.Offset < sh.resumeOffset || s.subscribedReply.Filtered && !s.membership.filter(m) {
@@ -290,7 +290,7 @@ func (s *Subscription) advanceAndFilter(messages []*eventstore.StreamMessage) ([
 			sh.unacked.addSize(m.Offset, len(m.Payload)+len(m.Headers))
 		}
 		if s.inConsumerGroup() {
-			leases = append(leases, eventstore.Lease{Partition: partition, Generation: sh.leaseID})
+			leases = append(leases, domain.Lease{Partition: partition, Generation: sh.leaseID})
 		}
 		return false
 	})
@@ -298,7 +298,7 @@ func (s *Subscription) advanceAndFilter(messages []*eventstore.StreamMessage) ([
 }
 
 // newBatch makes the result of Next.
-func (s *Subscription) newBatch(messages []*eventstore.StreamMessage, leases []eventstore.Lease) eventstore.StreamBatch {
+func (s *Subscription) newBatch(messages []*domain.StreamMessage, leases []domain.Lease) domain.StreamBatch {
 	next := s.nextOffset()
-	return eventstore.StreamBatch{Messages: messages, Leases: leases, Next: s.positionAt(next), End: max(next, s.ring.bounds().end), Paused: s.reportedPauseReason}
+	return domain.StreamBatch{Messages: messages, Leases: leases, Next: s.positionAt(next), End: max(next, s.ring.bounds().end), Paused: s.reportedPauseReason}
 }

@@ -14,6 +14,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -31,7 +32,7 @@ func listen(t *testing.T, address, broker string) *listener {
 	l.Notifier = eventstore.NewNotifier(eventstore.NotifierConfig{
 		URL: address, Broker: broker, Logger: quiet, AliveEvery: 100 * time.Millisecond, CrowdLasts: 2 * time.Second,
 	})
-	l.Subscribe(func(channels ...eventstore.ChannelID) {
+	l.Subscribe(func(channels ...domain.ChannelID) {
 		select {
 		case l.heard <- channels:
 		default: // the test does not read the notifications
@@ -45,7 +46,7 @@ func listen(t *testing.T, address, broker string) *listener {
 // reaches waits until another broker gets notifications from this one.
 func (l *listener) reaches(t *testing.T, other *listener) {
 	t.Helper()
-	const id eventstore.ChannelID = 1 << 30
+	const id domain.ChannelID = 1 << 30
 	require.Eventually(t, func() bool {
 		l.Committed(id)
 		select {
@@ -65,8 +66,8 @@ func TestNotifierListens(t *testing.T) {
 	for _, payload := range []string{"", "hello", "1?", ",", "99999999999", "7", "1,x,2147483647"} {
 		notify(t, pool, payload)
 	}
-	require.Equal(t, []eventstore.ChannelID{7}, heard.next(t))
-	require.Equal(t, []eventstore.ChannelID{1, 2147483647}, heard.next(t))
+	require.Equal(t, []domain.ChannelID{7}, heard.next(t))
+	require.Equal(t, []domain.ChannelID{1, 2147483647}, heard.next(t))
 }
 
 // Heartbeats do not interrupt the listening.
@@ -76,12 +77,12 @@ func TestNotifierMissesNothing(t *testing.T) {
 	a, b := listen(t, address, "a"), listen(t, address, "b")
 	a.reaches(t, b)
 	b.reaches(t, a)
-	for id := range eventstore.ChannelID(50) {
+	for id := range domain.ChannelID(50) {
 		a.Committed(1 << 30)
 		notify(t, pool, (id + 1).String())
 		for _, l := range []*listener{a, b} {
 			for heard := l.heard.next(t); heard[0] != id+1; heard = l.heard.next(t) {
-				require.Equal(t, []eventstore.ChannelID{1 << 30}, heard, "every one in order, and no new connection between")
+				require.Equal(t, []domain.ChannelID{1 << 30}, heard, "every one in order, and no new connection between")
 			}
 		}
 	}
@@ -107,10 +108,10 @@ func TestNotifierReconnectsWhenKilled(t *testing.T) {
 		b.heard.all(t)
 		notify(t, pool, "7")
 		heard := b.heard.next(t)
-		for slices.Equal(heard, []eventstore.ChannelID{1 << 30}) { // listener.reaches notifies repeatedly, so skip late duplicates
+		for slices.Equal(heard, []domain.ChannelID{1 << 30}) { // listener.reaches notifies repeatedly, so skip late duplicates
 			heard = b.heard.next(t)
 		}
-		require.Equal(t, []eventstore.ChannelID{7}, heard)
+		require.Equal(t, []domain.ChannelID{7}, heard)
 		a.reaches(t, b)
 		for len(b.heard) > 0 {
 			<-b.heard
@@ -170,13 +171,13 @@ func TestSQLPublishWakes(t *testing.T) {
 	_, err = tx.Exec(ctx, `select leat.publish('q', 'x')`)
 	require.NoError(t, err)
 	notify(t, pool, "999")
-	require.Equal(t, []eventstore.ChannelID{999}, heard.next(t), "not before the commit")
+	require.Equal(t, []domain.ChannelID{999}, heard.next(t), "not before the commit")
 	require.NoError(t, tx.Commit(ctx))
-	require.Equal(t, []eventstore.ChannelID{channel.ID}, heard.next(t))
+	require.Equal(t, []domain.ChannelID{channel.ID}, heard.next(t))
 	_, err = pool.Exec(ctx, `do $$ begin perform leat.publish('q', 'y'); raise exception 'no'; end $$`)
 	require.Error(t, err)
 	notify(t, pool, "999")
-	require.Equal(t, []eventstore.ChannelID{999}, heard.next(t), "not after a rollback")
+	require.Equal(t, []domain.ChannelID{999}, heard.next(t), "not after a rollback")
 }
 
 // A dead letter wakes a poll that waits for its copy.
@@ -198,7 +199,7 @@ func TestDeadLetterCopiesWake(t *testing.T) {
 		SettleRequest: commands.SettleRequest{Queue: "q", Receipts: []string{got[0].Receipt.String()}}, Action: commands.DeadLetterAction,
 	})
 	require.NoError(t, err)
-	require.Equal(t, []eventstore.ChannelID{target.ID}, heard.next(t))
+	require.Equal(t, []domain.ChannelID{target.ID}, heard.next(t))
 }
 
 // A notifier stops at once, also if it cannot connect, or has many notifications to send.
@@ -211,13 +212,13 @@ func TestNotifierEnds(t *testing.T) {
 	for _, url := range []string{address, silent, "postgres://127.0.0.1:1/x"} {
 		ending, cancel := context.WithCancel(ctx)
 		n := eventstore.NewNotifier(eventstore.NotifierConfig{URL: url, Logger: quiet})
-		n.Subscribe(func(channels ...eventstore.ChannelID) {
+		n.Subscribe(func(channels ...domain.ChannelID) {
 			if channels[0] == eventstore.AnyChannel {
 				cancel()
 			}
 		})
 		time.AfterFunc(50*time.Millisecond, cancel)
-		for id := range eventstore.ChannelID(5000) {
+		for id := range domain.ChannelID(5000) {
 			n.Committed(id + 1)
 		}
 		require.NoError(t, n.Run(ending))
@@ -262,7 +263,7 @@ func TestNotifierShares(t *testing.T) {
 		notify(t, pool, "end")
 	}
 	const channels, first = 1500, 2_000_000_000
-	for id := range eventstore.ChannelID(channels) {
+	for id := range domain.ChannelID(channels) {
 		a.Committed(first + id)
 	}
 	told, notifications := 0, 0
@@ -401,7 +402,7 @@ func (n *node) wakesAt(t *testing.T, publish func() error) {
 	var woken int
 	for range 5 {
 		got := make(chan time.Time, 1)
-		var receipt eventstore.Receipt
+		var receipt domain.Receipt
 		waiting, cancel := context.WithTimeout(ctx, timeout)
 		go func() {
 			deliveries, err := n.Poll(waiting, commands.PollRequest{Queue: "q", Max: 1, Wait: timeout})

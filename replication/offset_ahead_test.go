@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // The server refuses a commit or an ack after the end of the stream, for every caller. The
@@ -18,17 +18,17 @@ func TestAheadOfStream(t *testing.T) {
 			t.Parallel()
 			hub, s := pointsHub(t)
 			s.append(10)
-			sub := s.subscribe(hub, eventstore.SubscribeRequest{Point: "p", Partitions: partitions, Start: from(0), Window: 4})
-			ack := func(n eventstore.Offset) error {
-				return eachLease(sub, func(by eventstore.Lease) error { return sub.Ack(by, n) })
+			sub := s.subscribe(hub, domain.SubscribeRequest{Point: "p", Partitions: partitions, Start: from(0), Window: 4})
+			ack := func(n domain.Offset) error {
+				return eachLease(sub, func(by domain.Lease) error { return sub.Ack(by, n) })
 			}
 			// All partitions are at offset 0 only until the first read.
-			requireCode(t, commitAll(ctx, sub, eventstore.StreamPosition{Epoch: s.epoch + 1, Offset: 99}), eventstore.EpochChanged, s.at(0))
+			requireCode(t, commitAll(ctx, sub, domain.StreamPosition{Epoch: s.epoch + 1, Offset: 99}), domain.EpochChanged, s.at(0))
 			r := read(t, sub)
 			r.until(4)
-			for _, n := range []eventstore.Offset{10, 11, 1 << 40} {
-				requireCode(t, ack(n), eventstore.OffsetAhead, s.at(10))
-				requireCode(t, commitAll(ctx, sub, *s.at(n)), eventstore.OffsetAhead, s.at(10))
+			for _, n := range []domain.Offset{10, 11, 1 << 40} {
+				requireCode(t, ack(n), domain.OffsetAhead, s.at(10))
+				requireCode(t, commitAll(ctx, sub, *s.at(n)), domain.OffsetAhead, s.at(10))
 			}
 			batch, err := sub.Next(ctx, soon)
 			require.NoError(t, err)
@@ -51,7 +51,7 @@ func TestLostPartitionFreesRoom(t *testing.T) {
 	t.Parallel()
 	hub, s := pointsHub(t)
 	s.append(40)
-	group := eventstore.SubscribeRequest{Point: "p", Partitions: 2, Start: from(0), Window: 12}
+	group := domain.SubscribeRequest{Point: "p", Partitions: 2, Start: from(0), Window: 12}
 	sub := s.subscribe(hub, group)
 	read(t, sub).until(12)
 	group.Member = "other"

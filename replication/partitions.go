@@ -8,21 +8,20 @@ import (
 	"math"
 	"slices"
 
-	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
 // assignedPartition is a partition that a subscription reads. Without a group, there is one partition:
 // the whole stream.
 type assignedPartition struct {
-	leaseID eventstore.Position
+	leaseID domain.Position
 	// resumeOffset is the next offset to read. Earlier messages were delivered or committed.
-	resumeOffset  eventstore.Offset
-	readUpTo      eventstore.Offset // offset after the partition's last delivered message
-	sentUpTo      eventstore.Offset // offset after the last message actually sent, that is, matching the key pattern
-	ackedUpTo     eventstore.Offset // offset after the last ack
-	committedUpTo eventstore.Offset // offset after the last commit
-	unacked       unackedOffsets    // unacked messages, which count against the flow-control window
+	resumeOffset  domain.Offset
+	readUpTo      domain.Offset  // offset after the partition's last delivered message
+	sentUpTo      domain.Offset  // offset after the last message actually sent, that is, matching the key pattern
+	ackedUpTo     domain.Offset  // offset after the last ack
+	committedUpTo domain.Offset  // offset after the last commit
+	unacked       unackedOffsets // unacked messages, which count against the flow-control window
 }
 
 // join makes the subscription a member of its point.
@@ -102,9 +101,9 @@ func (s *Subscription) syncPartitions() (changed bool, err error) {
 // continues after them. Retention moves a point's cursors past such messages, but a subscription that is paused or has a
 // full window does not follow.
 func (s *Subscription) passTrimmed(ctx context.Context, cause error) error {
-	gone, ok := errors.AsType[*eventstore.Error](cause)
+	gone, ok := errors.AsType[*domain.Error](cause)
 	isSelective := s.subscribedReply.Filtered || s.inConsumerGroup()
-	if !ok || gone.Code != eventstore.OffsetGone || gone.Resume == nil || !isSelective {
+	if !ok || gone.Code != domain.OffsetGone || gone.Resume == nil || !isSelective {
 		return cause
 	}
 	m := s.membership
@@ -128,8 +127,8 @@ func (s *Subscription) passTrimmed(ctx context.Context, cause error) error {
 }
 
 // minOffset returns the lowest offset at which one of the partitions continues. The caller holds mu.
-func (s *Subscription) minOffset() eventstore.Offset {
-	least := eventstore.Offset(math.MaxInt64)
+func (s *Subscription) minOffset() domain.Offset {
+	least := domain.Offset(math.MaxInt64)
 	for _, sh := range s.partitions {
 		least = min(least, sh.resumeOffset)
 	}
@@ -137,15 +136,15 @@ func (s *Subscription) minOffset() eventstore.Offset {
 }
 
 // leases returns the member's partitions, or nil without a group.
-func (s *Subscription) leases() []eventstore.Lease {
+func (s *Subscription) leases() []domain.Lease {
 	if !s.inConsumerGroup() {
 		return nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	leases := []eventstore.Lease{}
+	leases := []domain.Lease{}
 	for _, partition := range slices.Sorted(maps.Keys(s.partitions)) {
-		leases = append(leases, eventstore.Lease{Partition: partition, Generation: s.partitions[partition].leaseID})
+		leases = append(leases, domain.Lease{Partition: partition, Generation: s.partitions[partition].leaseID})
 	}
 	return leases
 }
@@ -161,14 +160,14 @@ func (s *Subscription) isSuspended() bool {
 }
 
 // assignedPartitionOf returns the partition of a lease. Only members of a group name a lease.
-func (s *Subscription) assignedPartitionOf(by eventstore.Lease) (*assignedPartition, error) {
+func (s *Subscription) assignedPartitionOf(by domain.Lease) (*assignedPartition, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	sh := s.partitions[by.Partition]
 	switch {
-	case !s.inConsumerGroup() && by != (eventstore.Lease{}):
+	case !s.inConsumerGroup() && by != (domain.Lease{}):
 		return nil, invalidFieldError("lease", "is for members of a group")
-	case s.inConsumerGroup() && by == (eventstore.Lease{}):
+	case s.inConsumerGroup() && by == (domain.Lease{}):
 		return nil, invalidFieldError("lease", "must be that of the message")
 	case sh == nil || s.inConsumerGroup() && sh.leaseID != by.Generation:
 		return nil, pointTakenError(s.request.Point)
@@ -179,7 +178,7 @@ func (s *Subscription) assignedPartitionOf(by eventstore.Lease) (*assignedPartit
 
 // Ack frees room in the flow-control window for the messages delivered under this lease, up to and including offset.
 // Without a group, the lease is zero.
-func (s *Subscription) Ack(by eventstore.Lease, offset eventstore.Offset) error {
+func (s *Subscription) Ack(by domain.Lease, offset domain.Offset) error {
 	if err := s.checkNotAhead(offset); err != nil {
 		return err
 	}
@@ -202,9 +201,9 @@ func (s *Subscription) Ack(by eventstore.Lease, offset eventstore.Offset) error 
 // Commit acks the messages up to and including the given position, and durably advances the replication point in the
 // lease's partition. It returns point_taken if another member now owns the partition, in which case the messages are
 // redelivered to the new owner.
-func (s *Subscription) Commit(ctx context.Context, by eventstore.Lease, last eventstore.StreamPosition) error {
+func (s *Subscription) Commit(ctx context.Context, by domain.Lease, last domain.StreamPosition) error {
 	if s.membership == nil {
-		return eventstore.NewError(eventstore.PointNotFound, "The subscription has no replication point to commit to.")
+		return domain.NewError(domain.PointNotFound, "The subscription has no replication point to commit to.")
 	}
 	if err := s.awaitRingVerified(ctx); err != nil {
 		return err
@@ -231,7 +230,7 @@ func (s *Subscription) Commit(ctx context.Context, by eventstore.Lease, last eve
 // skippedRange returns the range of offsets that the subscription has skipped since a partition's last message, because they
 // belong to other partitions or do not match the point's filter. Once the cursor reaches the start of the range, it may
 // advance over it without a commit. With automatic commits, the range also includes the acked messages.
-func (s *Subscription) skippedRange(partition int, by eventstore.Position) (from, to eventstore.Offset) {
+func (s *Subscription) skippedRange(partition int, by domain.Position) (from, to domain.Offset) {
 	if generation, _ := s.hub.tailState(); !s.ring.isSynced(generation) || s.ring.endError() != nil {
 		return 0, 0 // skip nothing: after a failover, these offsets may hold other messages
 	}

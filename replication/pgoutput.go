@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"time"
 
-	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
@@ -180,8 +179,8 @@ func forwardInsertedRow(values *[columnCount]columnValue, to messageSink) error 
 	}
 	var in columnScanner
 	r := streamLogRow{
-		channel:         eventstore.ChannelID(in.integer(values[columnChannel])),
-		offset:          eventstore.Offset(in.integer(values[columnOffset])),
+		channel:         domain.ChannelID(in.integer(values[columnChannel])),
+		offset:          domain.Offset(in.integer(values[columnOffset])),
 		routedCopyCount: -1,
 	}
 	if ids := values[columnMessageIDs]; ids.data != nil {
@@ -194,7 +193,7 @@ func forwardInsertedRow(values *[columnCount]columnValue, to messageSink) error 
 		r.sendTo(to)
 		return nil
 	}
-	r.position = eventstore.Position(in.integer(values[columnPosition]))
+	r.position = domain.Position(in.integer(values[columnPosition]))
 	r.at = in.time(values[columnAt])
 	r.key = values[columnKey].data
 	r.contentType = values[columnContentType].data
@@ -203,7 +202,7 @@ func forwardInsertedRow(values *[columnCount]columnValue, to messageSink) error 
 	r.causes = domain.CausesIn(values[columnData].data)
 	r.payload = in.bytes(values[columnPayload])
 	if origins := values[columnOriginIDs]; origins.data != nil {
-		r.origin = eventstore.MessageID(in.firstElement(origins))
+		r.origin = domain.MessageID(in.firstElement(origins))
 	}
 	if in.err == nil {
 		r.sendTo(to)

@@ -67,7 +67,7 @@ from leat_core.declare_point($1, $2, nullif($3, 0), $4, $5, $6, nullif($7::bigin
 // Declare makes a point, or finds an existing point, whatever its position is. An
 // existing point may have any multiple of partitions, for which 0 means 1.
 func (p *Points) Declare(
-	ctx context.Context, actor, stream, point string, partitions int, start eventstore.Start,
+	ctx context.Context, actor, stream, point string, partitions int, start domain.Start,
 ) (created bool, err error) {
 	return p.DeclareMatching(ctx, actor, stream, point, partitions, start, nil)
 }
@@ -75,7 +75,7 @@ func (p *Points) Declare(
 // DeclareMatching creates a replication point with a message filter, unless the point exists. It returns point_conflict
 // if an existing point has a different filter and match is not nil.
 func (p *Points) DeclareMatching(
-	ctx context.Context, actor, stream, point string, partitions int, start eventstore.Start, match *spec.Match,
+	ctx context.Context, actor, stream, point string, partitions int, start domain.Start, match *spec.Match,
 ) (created bool, err error) {
 	if err := validatePointArgs(actor, stream, point); err != nil {
 		return false, err
@@ -102,8 +102,8 @@ from leat_core.find_start($1) f`
 
 // streamIncarnation is the channel ID and epoch that a stream name currently resolves to.
 type streamIncarnation struct {
-	Channel eventstore.ChannelID
-	Epoch   eventstore.Position
+	Channel domain.ChannelID
+	Epoch   domain.Position
 }
 
 // Commit notes that a consumer has processed all messages up to and including a position.
@@ -113,7 +113,7 @@ type streamIncarnation struct {
 // the stream's end with offset_ahead. Commit returns after the transaction, which many
 // callers share.
 func (p *Points) Commit(
-	ctx context.Context, actor, stream, point string, lease eventstore.Lease, last eventstore.StreamPosition,
+	ctx context.Context, actor, stream, point string, lease domain.Lease, last domain.StreamPosition,
 ) error {
 	return p.CommitIn(ctx, actor, stream, point, 0, lease, last)
 }
@@ -121,7 +121,7 @@ func (p *Points) Commit(
 // CommitIn is like Commit, but returns point_moved if the point's generation, which a reset changes, is no longer the
 // one in which the message was delivered. A generation of 0 is not checked.
 func (p *Points) CommitIn(
-	ctx context.Context, actor, stream, point string, generation eventstore.Position, lease eventstore.Lease, last eventstore.StreamPosition,
+	ctx context.Context, actor, stream, point string, generation domain.Position, lease domain.Lease, last domain.StreamPosition,
 ) error {
 	return p.CommitAs(ctx, actor, stream, point, domain.Reader{}, generation, lease, last)
 }
@@ -131,7 +131,7 @@ func (p *Points) CommitIn(
 // generation.
 func (p *Points) CommitAs(
 	ctx context.Context, actor, stream, point string,
-	reader domain.Reader, generation eventstore.Position, lease eventstore.Lease, last eventstore.StreamPosition,
+	reader domain.Reader, generation domain.Position, lease domain.Lease, last domain.StreamPosition,
 ) error {
 	if err := validatePointArgs(actor, stream, point); err != nil {
 		return err
@@ -160,7 +160,7 @@ select leat_core.reset_point($1, $2, $3, $4, $5, nullif($6::bigint, 0), nullif($
 
 // Reset moves a point to any position, back or ahead. Subscriptions to the point end with point_moved. They continue at
 // the new position when their consumers reconnect.
-func (p *Points) Reset(ctx context.Context, actor, stream, point string, start eventstore.Start) error {
+func (p *Points) Reset(ctx context.Context, actor, stream, point string, start domain.Start) error {
 	if err := validatePointArgs(actor, stream, point); err != nil {
 		return err
 	}
@@ -177,7 +177,7 @@ select leat_core.align_point($1, $2, $3, $4, nullif($5, ''))`
 
 // Align resets a point to the offset at which its read model continues, unless the point's generation has changed, for
 // example by another reset. Unlike Reset, it does not record any messages as skipped on purpose.
-func (p *Points) Align(ctx context.Context, actor, stream, point string, generation eventstore.Position, to eventstore.Offset) error {
+func (p *Points) Align(ctx context.Context, actor, stream, point string, generation domain.Position, to domain.Offset) error {
 	if err := validatePointArgs(actor, stream, point); err != nil {
 		return err
 	}
@@ -227,7 +227,7 @@ func (p *Points) execPointChange(ctx context.Context, sql, stream, point string,
 		return eventstore.FromPg(err)
 	}
 	if tag.RowsAffected() == 0 {
-		return eventstore.NewError(eventstore.PointNotFound, "Stream %s has no point %s.", stream, point)
+		return domain.NewError(domain.PointNotFound, "Stream %s has no point %s.", stream, point)
 	}
 	p.wakeUp()
 	return nil
@@ -237,13 +237,13 @@ func (p *Points) execPointChange(ctx context.Context, sql, stream, point string,
 func (p *Points) Changed() { p.wakeUp() }
 
 // startKinds maps each StartKind to the kind argument of leat_core.find_start.
-var startKinds = map[eventstore.StartKind]string{
-	eventstore.StartLatest: "latest", eventstore.StartEarliest: "earliest",
-	eventstore.StartOffset: "offset", eventstore.StartTime: "time",
+var startKinds = map[domain.StartKind]string{
+	domain.StartLatest: "latest", domain.StartEarliest: "earliest",
+	domain.StartOffset: "offset", domain.StartTime: "time",
 }
 
 // startArgs are the arguments of leat_core.find_start: kind, offset, time and epoch.
-func startArgs(s eventstore.Start) ([]any, error) {
+func startArgs(s domain.Start) ([]any, error) {
 	kind, ok := startKinds[s.Kind]
 	if !ok {
 		return nil, invalidFieldError("from", "must be earliest, latest, an offset or a time")
@@ -255,7 +255,7 @@ func startArgs(s eventstore.Start) ([]any, error) {
 		return nil, invalidFieldError("epoch", "must not be negative")
 	}
 	var at *time.Time
-	if s.Kind == eventstore.StartTime {
+	if s.Kind == domain.StartTime {
 		if y := s.Time.Year(); y < 1 || y > 9999 {
 			return nil, invalidFieldError("from", "must be a time from year 1 to 9999")
 		}
@@ -281,8 +281,8 @@ func validateLabel(field, s string) error {
 	return nil
 }
 
-func invalidFieldError(field, format string, args ...any) *eventstore.Error {
-	e := eventstore.NewError(eventstore.InvalidField, format, args...)
+func invalidFieldError(field, format string, args ...any) *domain.Error {
+	e := domain.NewError(domain.InvalidField, format, args...)
 	e.Field = field
 	return e
 }

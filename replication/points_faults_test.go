@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/queries"
 	"leat/replication"
@@ -50,12 +50,12 @@ func TestPointsThroughPoolers(t *testing.T) {
 func usePoints(t *testing.T, l lab) {
 	t.Helper()
 	l.publish(20)
-	l.declare("alone", eventstore.Start{Kind: eventstore.StartTime, Time: time.Now().Add(-time.Hour)})
-	require.NoError(t, l.Commit(ctx, "it's me", "s", "alone", none, eventstore.StreamPosition{Epoch: l.epoch(), Offset: 4}))
-	refused(t, eventstore.CommitBehind, l.Commit(ctx, "", "s", "alone", none, eventstore.StreamPosition{Offset: 3}))
+	l.declare("alone", domain.Start{Kind: domain.StartTime, Time: time.Now().Add(-time.Hour)})
+	require.NoError(t, l.Commit(ctx, "it's me", "s", "alone", none, domain.StreamPosition{Epoch: l.epoch(), Offset: 4}))
+	refused(t, domain.CommitBehind, l.Commit(ctx, "", "s", "alone", none, domain.StreamPosition{Offset: 3}))
 
-	m := l.join(eventstore.SubscribeRequest{Partitions: 4, Start: earliest, Member: `a'\"`, Actor: "me"})
-	require.NoError(t, m.Commit(ctx, map[int]eventstore.Offset{0: 1, 3: 2}))
+	m := l.join(domain.SubscribeRequest{Partitions: 4, Start: earliest, Member: `a'\"`, Actor: "me"})
+	require.NoError(t, m.Commit(ctx, map[int]domain.Offset{0: 1, 3: 2}))
 	_, err := l.pool.Exec(ctx, `
 		update leat.point_cursors set owner = row('dead', 'x', 1), lease = nextval('leat.position_seq'), leased_until = now() - interval '1 s'
 		where name = 'p' and partition > 1`)
@@ -84,8 +84,8 @@ func TestG9HeldPoint(t *testing.T) {
 	t.Parallel()
 	l := newLab(t).running(t)
 	l.publish(10)
-	held := l.join(eventstore.SubscribeRequest{Point: "held", Start: earliest})
-	other := l.join(eventstore.SubscribeRequest{Point: "other", Start: earliest})
+	held := l.join(domain.SubscribeRequest{Point: "held", Start: earliest})
+	other := l.join(domain.SubscribeRequest{Point: "other", Start: earliest})
 	release := l.hold(`select from leat.points where name = 'held' for update`)
 	sign := func() (until time.Time) {
 		require.NoError(t, l.pool.QueryRow(ctx, `select e.until from leat.point_cursors c, leat_core.lease_end(c.owner, c.leased_until) e where c.name = 'other'`).Scan(&until))
@@ -93,32 +93,32 @@ func TestG9HeldPoint(t *testing.T) {
 	}
 	until := sign()
 	require.Eventually(t, func() bool { return sign().After(until) }, timeout, 10*time.Millisecond)
-	require.NoError(t, other.Commit(ctx, map[int]eventstore.Offset{0: 3}))
-	third := l.join(eventstore.SubscribeRequest{Point: "other"})
+	require.NoError(t, other.Commit(ctx, map[int]domain.Offset{0: 3}))
+	third := l.join(domain.SubscribeRequest{Point: "other"})
 	require.EqualValues(t, 4, nextOf(t, third))
-	require.NoError(t, held.Commit(ctx, map[int]eventstore.Offset{0: 3}), "a commit needs the position only")
+	require.NoError(t, held.Commit(ctx, map[int]domain.Offset{0: 3}), "a commit needs the position only")
 	release()
 
 	release = l.hold(`select from leat.point_cursors where name = 'held' for update`)
 	waits := make(chan error, 2)
-	go func() { waits <- held.Commit(ctx, map[int]eventstore.Offset{0: 6}) }()
-	go func() { waits <- l.Commit(ctx, "", "s", "held", none, eventstore.StreamPosition{Offset: 5}) }()
-	for last := range eventstore.Offset(6) {
-		require.NoError(t, third.Commit(ctx, map[int]eventstore.Offset{0: 4 + last}), "others need not wait")
+	go func() { waits <- held.Commit(ctx, map[int]domain.Offset{0: 6}) }()
+	go func() { waits <- l.Commit(ctx, "", "s", "held", none, domain.StreamPosition{Offset: 5}) }()
+	for last := range domain.Offset(6) {
+		require.NoError(t, third.Commit(ctx, map[int]domain.Offset{0: 4 + last}), "others need not wait")
 	}
 	short, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 	defer cancel()
 	// A commit that times out may still be applied, so this one uses the same offset as the commit that is still
 	// waiting.
-	require.ErrorIs(t, held.Commit(short, map[int]eventstore.Offset{0: 6}), context.DeadlineExceeded)
+	require.ErrorIs(t, held.Commit(short, map[int]domain.Offset{0: 6}), context.DeadlineExceeded)
 	require.Empty(t, waits)
 	release()
 	for range 2 {
 		if err := <-waits; err != nil {
-			refused(t, eventstore.CommitBehind, err) // the commit of the lower offset fails if it ran second
+			refused(t, domain.CommitBehind, err) // the commit of the lower offset fails if it ran second
 		}
 	}
-	require.Equal(t, []eventstore.Offset{7}, l.positions("held"))
+	require.Equal(t, []domain.Offset{7}, l.positions("held"))
 	l.verify()
 	held.Leave()
 	third.Leave()
@@ -130,26 +130,26 @@ func TestG9HeldPartition(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
 	l.publish(10)
-	m := l.join(eventstore.SubscribeRequest{Partitions: 3, Start: earliest})
+	m := l.join(domain.SubscribeRequest{Partitions: 3, Start: earliest})
 	release := l.hold(`select from leat.point_cursors where partition = 1 for update`)
 	waits := make(chan error, 2)
-	go func() { waits <- m.Commit(ctx, map[int]eventstore.Offset{0: 3, 1: 4, 2: 5}) }()
-	require.Eventually(t, func() bool { return slices.Equal(l.positions("p"), []eventstore.Offset{4, 0, 6}) }, timeout, time.Millisecond)
+	go func() { waits <- m.Commit(ctx, map[int]domain.Offset{0: 3, 1: 4, 2: 5}) }()
+	require.Eventually(t, func() bool { return slices.Equal(l.positions("p"), []domain.Offset{4, 0, 6}) }, timeout, time.Millisecond)
 	go func() { waits <- l.commit(8) }()
-	require.NoError(t, m.Commit(ctx, map[int]eventstore.Offset{0: 6}))
-	refused(t, eventstore.CommitBehind, m.Commit(ctx, map[int]eventstore.Offset{2: 2}))
+	require.NoError(t, m.Commit(ctx, map[int]domain.Offset{0: 6}))
+	refused(t, domain.CommitBehind, m.Commit(ctx, map[int]domain.Offset{2: 2}))
 	short, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 	defer cancel()
-	require.ErrorIs(t, l.Commit(short, "", "s", "p", none, eventstore.StreamPosition{Offset: 7}), context.DeadlineExceeded)
-	require.Equal(t, []eventstore.Offset{7, 0, 6}, l.positions("p"))
+	require.ErrorIs(t, l.Commit(short, "", "s", "p", none, domain.StreamPosition{Offset: 7}), context.DeadlineExceeded)
+	require.Equal(t, []domain.Offset{7, 0, 6}, l.positions("p"))
 	require.Empty(t, waits)
 	release()
 	for range 2 {
 		if err := <-waits; err != nil {
-			refused(t, eventstore.CommitBehind, err) // partition 1's commit fails if the commit for all partitions ran first
+			refused(t, domain.CommitBehind, err) // partition 1's commit fails if the commit for all partitions ran first
 		}
 	}
-	require.Equal(t, []eventstore.Offset{9, 9, 9}, l.positions("p"))
+	require.Equal(t, []domain.Offset{9, 9, 9}, l.positions("p"))
 	l.verify()
 }
 
@@ -159,7 +159,7 @@ func TestG9HeldByTaker(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
 	l.publish(10)
-	m := l.join(eventstore.SubscribeRequest{Start: earliest})
+	m := l.join(domain.SubscribeRequest{Start: earliest})
 	tx, err := l.pool.Begin(ctx)
 	require.NoError(t, err)
 	defer func() { _ = tx.Rollback(ctx) }()
@@ -168,11 +168,11 @@ func TestG9HeldByTaker(t *testing.T) {
 	_, err = tx.Exec(ctx, `update leat.point_cursors set owner = row('other', 'x', 1), lease = nextval('leat.position_seq')`)
 	require.NoError(t, err)
 	waits := make(chan error, 1)
-	go func() { waits <- m.Commit(ctx, map[int]eventstore.Offset{0: 3}) }()
+	go func() { waits <- m.Commit(ctx, map[int]domain.Offset{0: 3}) }()
 	require.Never(t, func() bool { return len(waits) > 0 }, 100*time.Millisecond, 10*time.Millisecond)
 	require.NoError(t, tx.Commit(ctx))
-	refused(t, eventstore.PointTaken, <-waits)
-	require.Equal(t, []eventstore.Offset{0}, l.positions("p"))
+	refused(t, domain.PointTaken, <-waits)
+	require.Equal(t, []domain.Offset{0}, l.positions("p"))
 }
 
 // When many callers cancel their commits, every caller that keeps waiting must still get a response.
@@ -182,22 +182,22 @@ func TestCommitsOfThoseWhoLeave(t *testing.T) {
 	l.publish(500)
 	l.declare("p", earliest)
 	var group sync.WaitGroup
-	for offset := range eventstore.Offset(500) {
+	for offset := range domain.Offset(500) {
 		group.Go(func() {
 			leaving, cancel := context.WithCancel(ctx)
 			defer cancel()
 			if offset%2 == 0 {
 				time.AfterFunc(time.Duration(offset%10)*time.Millisecond, cancel)
 			}
-			err := l.Commit(leaving, "", "s", "p", none, eventstore.StreamPosition{Offset: offset})
-			behind := errors.Is(err, &eventstore.Error{Code: eventstore.CommitBehind})
+			err := l.Commit(leaving, "", "s", "p", none, domain.StreamPosition{Offset: offset})
+			behind := errors.Is(err, &domain.Error{Code: domain.CommitBehind})
 			if err != nil && !behind && !errors.Is(err, context.Canceled) {
 				l.t.Error(err)
 			}
 		})
 	}
 	group.Wait()
-	require.Equal(t, []eventstore.Offset{500}, l.positions("p"))
+	require.Equal(t, []domain.Offset{500}, l.positions("p"))
 	require.Eventually(t, func() bool { return l.Waiting() == 0 }, timeout, time.Millisecond)
 }
 
@@ -209,24 +209,24 @@ func TestSleepingBroker(t *testing.T) {
 	l := newLab(t)
 	other := l.another().running(t)
 	l.publish(100)
-	member := l.join(eventstore.SubscribeRequest{Partitions: 4, Start: earliest, Member: "sleeper"})
-	alone := l.join(eventstore.SubscribeRequest{Point: "alone", Start: earliest})
-	taken := l.join(eventstore.SubscribeRequest{Point: "taken", Start: earliest})
+	member := l.join(domain.SubscribeRequest{Partitions: 4, Start: earliest, Member: "sleeper"})
+	alone := l.join(domain.SubscribeRequest{Point: "alone", Start: earliest})
+	taken := l.join(domain.SubscribeRequest{Point: "taken", Start: earliest})
 	before := alone.Leases()
 	// This broker is suspended, and the lease of its member has ended.
 	_, err := l.pool.Exec(ctx, `update leat.point_cursors set leased_until = now() - interval '1 s'`)
 	require.NoError(t, err)
-	newer := other.join(eventstore.SubscribeRequest{Member: "newer"})
+	newer := other.join(domain.SubscribeRequest{Member: "newer"})
 	require.Len(t, newer.Leases(), 4)
 	for p := range newer.Leases() {
-		require.NoError(t, newer.Commit(ctx, map[int]eventstore.Offset{p: 9}))
+		require.NoError(t, newer.Commit(ctx, map[int]domain.Offset{p: 9}))
 	}
-	takes := other.join(eventstore.SubscribeRequest{Point: "taken"})
-	refused(t, eventstore.PointTaken, member.Commit(ctx, map[int]eventstore.Offset{0: 50}))
+	takes := other.join(domain.SubscribeRequest{Point: "taken"})
+	refused(t, domain.PointTaken, member.Commit(ctx, map[int]domain.Offset{0: 50}))
 
 	run(t, l.Run) // the suspended broker resumes
-	refused(t, eventstore.PointTaken, ends(t, taken))
-	require.Equal(t, map[int]eventstore.Offset{0: 0}, must(takes.Next()))
+	refused(t, domain.PointTaken, ends(t, taken))
+	require.Equal(t, map[int]domain.Offset{0: 0}, must(takes.Next()))
 	require.Eventually(t, func() bool {
 		gets, gives := member.Leases(), newer.Leases() // the newer member gives up two partitions
 		return len(gets) == 2 && len(gives) == 2

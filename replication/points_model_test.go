@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -88,13 +89,13 @@ type pointModel struct {
 }
 
 type delivery struct {
-	generation eventstore.Position
-	offset     eventstore.Offset
+	generation domain.Position
+	offset     domain.Offset
 }
 
 type modelMessage struct {
 	delivery
-	lease eventstore.Lease
+	lease domain.Lease
 }
 
 type modelReader struct {
@@ -148,8 +149,8 @@ func (m *pointModel) must(sql string, args ...any) {
 // accepted reports whether a call succeeded. Only errors about the point's state are acceptable.
 func (m *pointModel) accepted(err error) bool {
 	m.t.Helper()
-	if e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err)); ok {
-		require.Contains(m.t, []eventstore.Code{eventstore.PointMoved, eventstore.PointTaken, eventstore.CommitBehind, eventstore.OffsetAhead}, e.Code, e.Message)
+	if e, ok := errors.AsType[*domain.Error](eventstore.FromPg(err)); ok {
+		require.Contains(m.t, []domain.Code{domain.PointMoved, domain.PointTaken, domain.CommitBehind, domain.OffsetAhead}, e.Code, e.Message)
 	} else if !errors.Is(err, replication.ErrClosed) {
 		require.NoError(m.t, err)
 	}
@@ -166,7 +167,7 @@ func (m *pointModel) join(inSQL bool) *modelReader {
 	r := &modelReader{name: fmt.Sprint("reader ", len(m.readers))}
 	if !inSQL || m.partitions > 1 {
 		var err error
-		r.sub, err = m.hubs[m.random.IntN(2)].Subscribe(ctx, eventstore.SubscribeRequest{Stream: "s", Point: m.point, Member: r.name, Window: 8})
+		r.sub, err = m.hubs[m.random.IntN(2)].Subscribe(ctx, domain.SubscribeRequest{Stream: "s", Point: m.point, Member: r.name, Window: 8})
 		require.NoError(m.t, err)
 	}
 	m.readers = append(m.readers, r)
@@ -183,14 +184,14 @@ func (m *pointModel) operate() {
 			m.transact(r, 0)
 		}
 	case 1:
-		require.NoError(m.t, m.Reset(ctx, "operator", "s", m.point, from(eventstore.Offset(m.random.IntN(int(next)+2)%60))))
+		require.NoError(m.t, m.Reset(ctx, "operator", "s", m.point, from(domain.Offset(m.random.IntN(int(next)+2)%60))))
 	case 2:
 		m.must(`select leat_core.set_match('s', $1, $2::text::jsonb, 'operator')`, m.point, modelFilters[m.random.IntN(len(modelFilters))].json)
 	case 3:
 		_, err := m.pool.Exec(ctx, `select leat.skip_point('s', $1, $2)`, m.point, next)
 		m.accepted(err)
 	case 4:
-		m.accepted(m.Commit(ctx, "operator", "s", m.point, none, eventstore.StreamPosition{Offset: next}))
+		m.accepted(m.Commit(ctx, "operator", "s", m.point, none, domain.StreamPosition{Offset: next}))
 	case 5: // advance the point as retention does before it trims the stream
 		m.must(`select leat_core.skip_unmatched_before_trim(c.id, 0, $1) from leat.channels c where c.name = 's'`, min(next+10, 60))
 	}
@@ -254,7 +255,7 @@ func (m *pointModel) handle(r *modelReader, n int) {
 }
 
 func (m *pointModel) commit(r *modelReader, one modelMessage, manual bool) {
-	last := eventstore.StreamPosition{Offset: one.offset}
+	last := domain.StreamPosition{Offset: one.offset}
 	if manual || r.sub == nil {
 		m.accepted(m.points[m.random.IntN(2)].CommitIn(ctx, r.name, "s", m.point, one.generation, one.lease, last))
 	} else {
@@ -312,7 +313,7 @@ func (m *pointModel) drain() {
 }
 
 type pointEvent struct {
-	Position eventstore.Position
+	Position domain.Position
 	Kind     string
 	Actor    string
 	Data     struct {
@@ -335,10 +336,10 @@ func (m *pointModel) check() {
 	decided := map[delivery]bool{}
 	for _, e := range events {
 		if f := e.Data.Failures; e.Data.Outcome == "parked" || e.Data.Outcome == "skipped" {
-			decided[delivery{eventstore.Position(f.Generation), eventstore.Offset(f.Offset)}] = true
+			decided[delivery{domain.Position(f.Generation), domain.Offset(f.Offset)}] = true
 		}
 	}
-	var generation eventstore.Position
+	var generation domain.Position
 	var cursors []int
 	selects, passed, generations := modelFilters[0].selects, 0, 0
 	for _, e := range events {
@@ -359,7 +360,7 @@ func (m *pointModel) check() {
 			}
 			for partition, last := range e.Data.Positions {
 				for n := cursors[partition]; n <= last && e.Actor != "operator"; n++ {
-					if one := (delivery{generation, eventstore.Offset(n)}); selects(n) && replication.PartitionOf(modelKey(n), len(cursors)) == partition {
+					if one := (delivery{generation, domain.Offset(n)}); selects(n) && replication.PartitionOf(modelKey(n), len(cursors)) == partition {
 						require.True(m.t, m.handled[one] || decided[one], "%s: event %d of %s skips offset %d", m.point, e.Position, e.Actor, n)
 						passed++
 					}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestDeclarePoint(t *testing.T) {
@@ -18,27 +18,27 @@ func TestDeclarePoint(t *testing.T) {
 	l.trim(3)
 	now := time.Now()
 	for point, c := range map[string]struct {
-		start eventstore.Start
-		next  eventstore.Offset
+		start domain.Start
+		next  domain.Offset
 	}{
-		"default":  {eventstore.Start{}, 10},
+		"default":  {domain.Start{}, 10},
 		"latest":   {latest, 10},
 		"earliest": {earliest, 3},
 		"first":    {at(3), 3},
 		"end":      {at(10), 10},
-		"epoch":    {eventstore.Start{Kind: eventstore.StartOffset, Offset: 5, Epoch: l.epoch()}, 5},
-		"old":      {eventstore.Start{Kind: eventstore.StartTime, Time: now.Add(-time.Hour)}, 3},
-		"young":    {eventstore.Start{Kind: eventstore.StartTime, Time: now.Add(time.Hour)}, 10},
+		"epoch":    {domain.Start{Kind: domain.StartOffset, Offset: 5, Epoch: l.epoch()}, 5},
+		"old":      {domain.Start{Kind: domain.StartTime, Time: now.Add(-time.Hour)}, 3},
+		"young":    {domain.Start{Kind: domain.StartTime, Time: now.Add(time.Hour)}, 10},
 	} {
 		l.declare(point, c.start)
-		require.Equal(t, []eventstore.Offset{c.next}, l.positions(point), point)
+		require.Equal(t, []domain.Offset{c.next}, l.positions(point), point)
 		created, err := l.Declare(ctx, "test", "s", point, 1, latest)
 		require.NoError(t, err)
 		require.False(t, created)
-		require.Equal(t, []eventstore.Offset{c.next}, l.positions(point), "it stays where it is")
+		require.Equal(t, []domain.Offset{c.next}, l.positions(point), "it stays where it is")
 	}
 	_, err := l.Declare(ctx, "test", "s", "latest", 2, latest)
-	require.Equal(t, "partitions", refusal(t, eventstore.PointConflict, err).Field)
+	require.Equal(t, "partitions", refusal(t, domain.PointConflict, err).Field)
 	require.Contains(t, l.events(), `point.created {"next": 3, "point": "earliest", "partitions": 1}`)
 	require.Len(t, l.events(), 8, "the same again is no event")
 }
@@ -50,14 +50,14 @@ func TestDeclarePointByTime(t *testing.T) {
 	for i := range 50 {
 		l.publishAt(1+i%3, begin.Add(time.Duration(i)*time.Second))
 	}
-	published := eventstore.Offset(0)
+	published := domain.Offset(0)
 	for i := range 50 {
 		for _, early := range []time.Duration{0, time.Millisecond} {
-			start := eventstore.Start{Kind: eventstore.StartTime, Time: begin.Add(time.Duration(i)*time.Second - early)}
+			start := domain.Start{Kind: domain.StartTime, Time: begin.Add(time.Duration(i)*time.Second - early)}
 			require.NoError(t, errors.Join(ignore(l.Declare(ctx, "", "s", "p", 0, latest)), l.Reset(ctx, "", "s", "p", start)))
-			require.Equal(t, []eventstore.Offset{published}, l.positions("p"), "second %d", i)
+			require.Equal(t, []domain.Offset{published}, l.positions("p"), "second %d", i)
 		}
-		published += eventstore.Offset(1 + i%3)
+		published += domain.Offset(1 + i%3)
 	}
 }
 
@@ -99,48 +99,48 @@ func TestPointsRefuse(t *testing.T) {
 	l.declare("p", earliest)
 	_, err := l.pool.Exec(ctx, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`)
 	require.NoError(t, err)
-	declare := func(stream, point string, partitions int, start eventstore.Start) error {
+	declare := func(stream, point string, partitions int, start domain.Start) error {
 		return ignore(l.Declare(ctx, "test", stream, point, partitions, start))
 	}
-	here := eventstore.StreamPosition{Epoch: l.epoch()}
-	other := eventstore.Start{Kind: eventstore.StartOffset, Offset: 5, Epoch: here.Epoch + 1}
+	here := domain.StreamPosition{Epoch: l.epoch()}
+	other := domain.Start{Kind: domain.StartOffset, Offset: 5, Epoch: here.Epoch + 1}
 	for name, c := range map[string]struct {
 		err    error
-		code   eventstore.Code
-		resume eventstore.Offset // expected resume offset; -1 means none
+		code   domain.Code
+		resume domain.Offset // expected resume offset; -1 means none
 	}{
-		"no stream":       {declare("none", "x", 0, latest), eventstore.ChannelNotFound, -1},
-		"bad stream":      {declare("\x00", "x", 0, latest), eventstore.ChannelNotFound, -1},
-		"a queue":         {declare("q", "x", 0, latest), eventstore.ChannelNotFound, -1},
-		"bad name":        {declare("s", "a ", 0, latest), eventstore.InvalidField, -1},
-		"no name":         {declare("s", "", 0, latest), eventstore.InvalidField, -1},
-		"many partitions": {declare("s", "x", 65, latest), eventstore.InvalidField, -1},
-		"less than none":  {declare("s", "x", -1, latest), eventstore.InvalidField, -1},
-		"negative offset": {declare("s", "x", 0, at(-1)), eventstore.InvalidField, -1},
-		"gone":            {declare("s", "x", 0, at(2)), eventstore.OffsetGone, 3},
-		"ahead":           {declare("s", "x", 0, at(11)), eventstore.OffsetAhead, 10},
-		"epoch":           {declare("s", "x", 0, other), eventstore.EpochChanged, 3},
-		"epoch, it is":    {declare("s", "p", 0, other), eventstore.EpochChanged, 3},
-		"bad start":       {declare("s", "x", 0, eventstore.Start{Kind: 9}), eventstore.InvalidField, -1},
-		"bad time":        {declare("s", "x", 0, eventstore.Start{Kind: eventstore.StartTime, Time: time.Unix(1<<40, 0)}), eventstore.InvalidField, -1},
-		"reset gone":      {l.Reset(ctx, "", "s", "p", at(2)), eventstore.OffsetGone, 3},
-		"reset ahead":     {l.Reset(ctx, "", "s", "p", at(1<<62)), eventstore.OffsetAhead, 10},
-		"reset epoch":     {l.Reset(ctx, "", "s", "p", other), eventstore.EpochChanged, 3},
-		"reset none":      {l.Reset(ctx, "", "s", "x", latest), eventstore.PointNotFound, -1},
-		"delete none":     {l.Delete(ctx, "", "s", "x"), eventstore.PointNotFound, -1},
-		"commit none":     {l.Commit(ctx, "", "s", "x", none, here), eventstore.PointNotFound, -1},
-		"commit below":    {l.commit(-1), eventstore.InvalidField, -1},
-		"commit behind":   {l.commit(1), eventstore.CommitBehind, 3},
-		"commit ahead":    {l.commit(10), eventstore.OffsetAhead, 10},
-		"commit far":      {l.commit(1<<63 - 1), eventstore.OffsetAhead, 10},
-		"commit epoch":    {l.Commit(ctx, "", "s", "p", none, eventstore.StreamPosition{Epoch: 1 << 40, Offset: 4}), eventstore.EpochChanged, 3},
-		"actor":           {ignore(l.Declare(ctx, "\x00", "s", "x", 0, latest)), eventstore.InvalidField, -1},
+		"no stream":       {declare("none", "x", 0, latest), domain.ChannelNotFound, -1},
+		"bad stream":      {declare("\x00", "x", 0, latest), domain.ChannelNotFound, -1},
+		"a queue":         {declare("q", "x", 0, latest), domain.ChannelNotFound, -1},
+		"bad name":        {declare("s", "a ", 0, latest), domain.InvalidField, -1},
+		"no name":         {declare("s", "", 0, latest), domain.InvalidField, -1},
+		"many partitions": {declare("s", "x", 65, latest), domain.InvalidField, -1},
+		"less than none":  {declare("s", "x", -1, latest), domain.InvalidField, -1},
+		"negative offset": {declare("s", "x", 0, at(-1)), domain.InvalidField, -1},
+		"gone":            {declare("s", "x", 0, at(2)), domain.OffsetGone, 3},
+		"ahead":           {declare("s", "x", 0, at(11)), domain.OffsetAhead, 10},
+		"epoch":           {declare("s", "x", 0, other), domain.EpochChanged, 3},
+		"epoch, it is":    {declare("s", "p", 0, other), domain.EpochChanged, 3},
+		"bad start":       {declare("s", "x", 0, domain.Start{Kind: 9}), domain.InvalidField, -1},
+		"bad time":        {declare("s", "x", 0, domain.Start{Kind: domain.StartTime, Time: time.Unix(1<<40, 0)}), domain.InvalidField, -1},
+		"reset gone":      {l.Reset(ctx, "", "s", "p", at(2)), domain.OffsetGone, 3},
+		"reset ahead":     {l.Reset(ctx, "", "s", "p", at(1<<62)), domain.OffsetAhead, 10},
+		"reset epoch":     {l.Reset(ctx, "", "s", "p", other), domain.EpochChanged, 3},
+		"reset none":      {l.Reset(ctx, "", "s", "x", latest), domain.PointNotFound, -1},
+		"delete none":     {l.Delete(ctx, "", "s", "x"), domain.PointNotFound, -1},
+		"commit none":     {l.Commit(ctx, "", "s", "x", none, here), domain.PointNotFound, -1},
+		"commit below":    {l.commit(-1), domain.InvalidField, -1},
+		"commit behind":   {l.commit(1), domain.CommitBehind, 3},
+		"commit ahead":    {l.commit(10), domain.OffsetAhead, 10},
+		"commit far":      {l.commit(1<<63 - 1), domain.OffsetAhead, 10},
+		"commit epoch":    {l.Commit(ctx, "", "s", "p", none, domain.StreamPosition{Epoch: 1 << 40, Offset: 4}), domain.EpochChanged, 3},
+		"actor":           {ignore(l.Declare(ctx, "\x00", "s", "x", 0, latest)), domain.InvalidField, -1},
 	} {
 		e := refusal(t, c.code, c.err)
 		if c.resume < 0 {
 			require.Nil(t, e.Resume, name)
 		} else {
-			require.Equal(t, &eventstore.StreamPosition{Epoch: here.Epoch, Offset: c.resume}, e.Resume, name)
+			require.Equal(t, &domain.StreamPosition{Epoch: here.Epoch, Offset: c.resume}, e.Resume, name)
 		}
 	}
 	require.Len(t, l.events(), 1, "what is refused is no event")

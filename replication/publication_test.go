@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -94,7 +94,7 @@ func TestPublicationAltered_Long(t *testing.T) {
 			tl := startTail(t, pool, address, func(config *replication.TailConfig) {
 				config.Sink, config.Wanted, config.Logger, config.WatchEvery = hub, hub.Reading, logger, 100*time.Millisecond
 			})
-			r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{Stream: "s"}))
+			r := read(t, s.subscribe(hub, domain.SubscribeRequest{Stream: "s"}))
 			require.Eventually(t, func() bool { return tl.State().Slot != "" }, timeout, 5*time.Millisecond)
 			first := tl.State().Slot
 			exec(t, pool, c.harm)
@@ -119,7 +119,7 @@ func TestPublicationAlteredUnderLoad_Long(t *testing.T) {
 	tl := startTail(t, pool, address, func(config *replication.TailConfig) {
 		config.Sink, config.Wanted, config.WatchEvery = hub, hub.Reading, 50*time.Millisecond
 	})
-	r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{Stream: "s"}))
+	r := read(t, s.subscribe(hub, domain.SubscribeRequest{Stream: "s"}))
 	for i, harm := range []string{
 		`drop publication leat_streams`,
 		`alter publication leat_streams drop table leat.events`,

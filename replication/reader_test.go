@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -43,7 +43,7 @@ func TestReader_Long(t *testing.T) {
 		bytes int
 		pages int // minimum number of pages expected
 	}{{8 << 20, 4 << 20, 4}, {100, 4 << 20, 4}, {1, 4 << 20, 4}, {8 << 20, 2000, 20}, {50, 1, 0}} {
-		for _, from := range []eventstore.Offset{0, 99, 100, 110, s.next - 160, s.next - 1, s.next} {
+		for _, from := range []domain.Offset{0, 99, 100, 110, s.next - 160, s.next - 1, s.next} {
 			if test.bytes == 1 && s.next-from > 200 {
 				continue // too slow with one page per message
 			}
@@ -54,7 +54,7 @@ func TestReader_Long(t *testing.T) {
 				require.GreaterOrEqual(t, pages, test.pages)
 			}
 			for i, m := range messages {
-				checkMessage(t, m, from+eventstore.Offset(i))
+				checkMessage(t, m, from+domain.Offset(i))
 			}
 		}
 	}
@@ -67,7 +67,7 @@ func TestReader_Long(t *testing.T) {
 }
 
 // checkMessage asserts that m has the content that the test fixture generates for offset n.
-func checkMessage(t *testing.T, m *eventstore.StreamMessage, n eventstore.Offset) {
+func checkMessage(t *testing.T, m *domain.StreamMessage, n domain.Offset) {
 	t.Helper()
 	require.Equal(t, n, m.Offset)
 	require.Equal(t, payload(n), string(m.Payload))

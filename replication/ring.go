@@ -5,16 +5,16 @@ import (
 	"sync/atomic"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // ring is a ring buffer of a subscribed stream's newest messages, at offsets [base, end). A slot may be empty until a
 // background worker loads its message from the log table. Subscriptions can read only up to the first empty slot, whose
 // offset is readableEnd.
 type ring struct {
-	channel       eventstore.ChannelID
+	channel       domain.ChannelID
 	streamName    string
-	epoch         eventstore.Position // stream epoch of the ring's messages and subscriptions
+	epoch         domain.Position // stream epoch of the ring's messages and subscriptions
 	limits        ringLimits
 	allRingsBytes *atomic.Int64 // bytes of all rings of the hub
 	ended         chan struct{} // closed when err is set
@@ -22,26 +22,26 @@ type ring struct {
 	deliveredCount *atomic.Int64 // the stream's entry in Hub.deliveredByStream
 
 	mu                  sync.RWMutex
-	slots               []*eventstore.StreamMessage // the length is a power of two; offset o is at index o % len(slots)
-	base                eventstore.Offset
-	readableEnd         eventstore.Offset
-	end                 eventstore.Offset
+	slots               []*domain.StreamMessage // the length is a power of two; offset o is at index o % len(slots)
+	base                domain.Offset
+	readableEnd         domain.Offset
+	end                 domain.Offset
 	bytes               int
-	hasOffsets          bool              // the ring knows an offset, so base, readableEnd and end are valid
-	syncedGeneration    int               // value of Hub.generation when the stream's end offset was last queried
-	streamFirstOffset   eventstore.Offset // the stream's first offset, as far as known
-	streamClosed        bool              // the stream is closed, and ends at closedAtOffset
-	closedAtOffset      eventstore.Offset
-	err                 *eventstore.Error // why the ring ended
-	wake                chan struct{}     // closed when there are more messages; nil while no subscription waits
-	lastWriteFlushCount int64             // the hub's count of flushes when the ring last got messages
-	lagging             bool              // at the last poll, the ring lagged behind the stream
+	hasOffsets          bool          // the ring knows an offset, so base, readableEnd and end are valid
+	syncedGeneration    int           // value of Hub.generation when the stream's end offset was last queried
+	streamFirstOffset   domain.Offset // the stream's first offset, as far as known
+	streamClosed        bool          // the stream is closed, and ends at closedAtOffset
+	closedAtOffset      domain.Offset
+	err                 *domain.Error // why the ring ended
+	wake                chan struct{} // closed when there are more messages; nil while no subscription waits
+	lastWriteFlushCount int64         // the hub's count of flushes when the ring last got messages
+	lagging             bool          // at the last poll, the ring lagged behind the stream
 	notYetVisible       invisibleRange
 	lastDelivered       deliveredRow // newest log row with a message that was, or will be, delivered
 
 	// Only the tail's goroutine uses these fields. staged has the messages since the last
 	// flush.
-	staged []*eventstore.StreamMessage
+	staged []*domain.StreamMessage
 	dirty  bool
 
 	// The hub's mutex protects these fields.
@@ -61,7 +61,7 @@ type ringLimits struct{ messages, bytes int }
 const minSlots = 16
 
 // put adds messages. It ignores messages that the ring has already.
-func (r *ring) put(messages []*eventstore.StreamMessage) {
+func (r *ring) put(messages []*domain.StreamMessage) {
 	if r.err != nil {
 		return
 	}
@@ -78,7 +78,7 @@ func (r *ring) put(messages []*eventstore.StreamMessage) {
 
 // advanceEnd notes that all messages before end are committed. Missing messages get empty
 // slots.
-func (r *ring) advanceEnd(end eventstore.Offset) {
+func (r *ring) advanceEnd(end domain.Offset) {
 	switch {
 	case r.err != nil:
 	case !r.hasOffsets:
@@ -87,7 +87,7 @@ func (r *ring) advanceEnd(end eventstore.Offset) {
 		r.end = end
 		r.hasOffsets = true
 	case end <= r.end:
-	case end-r.end >= eventstore.Offset(r.limits.messages):
+	case end-r.end >= domain.Offset(r.limits.messages):
 		r.evictBefore(r.end)
 		r.base = end
 		r.readableEnd = end
@@ -98,14 +98,14 @@ func (r *ring) advanceEnd(end eventstore.Offset) {
 }
 
 // grow makes room for offsets up to end, and evicts the oldest messages if necessary.
-func (r *ring) grow(end eventstore.Offset) {
-	r.evictBefore(end - eventstore.Offset(r.limits.messages))
+func (r *ring) grow(end domain.Offset) {
+	r.evictBefore(end - domain.Offset(r.limits.messages))
 	if need := int(end - r.base); need > len(r.slots) {
 		size := max(minSlots, len(r.slots))
 		for size < need {
 			size *= 2
 		}
-		slots := make([]*eventstore.StreamMessage, size)
+		slots := make([]*domain.StreamMessage, size)
 		for o := r.base; o < r.end; o++ {
 			slots[int(o)&(size-1)] = *r.slot(o)
 		}
@@ -114,12 +114,12 @@ func (r *ring) grow(end eventstore.Offset) {
 	r.end = end
 }
 
-func (r *ring) slot(o eventstore.Offset) **eventstore.StreamMessage {
+func (r *ring) slot(o domain.Offset) **domain.StreamMessage {
 	return &r.slots[int(o)&(len(r.slots)-1)]
 }
 
 // fillSlot fills an empty slot.
-func (r *ring) fillSlot(m *eventstore.StreamMessage) {
+func (r *ring) fillSlot(m *domain.StreamMessage) {
 	if m.Offset < r.base || m.Offset >= r.end || *r.slot(m.Offset) != nil {
 		return
 	}
@@ -140,7 +140,7 @@ func (r *ring) advanceReadableEnd() {
 }
 
 // evictBefore removes the messages before base.
-func (r *ring) evictBefore(base eventstore.Offset) {
+func (r *ring) evictBefore(base domain.Offset) {
 	for ; r.base < min(base, r.end); r.base++ {
 		slot := r.slot(r.base)
 		if *slot != nil {
@@ -160,7 +160,7 @@ func (r *ring) trimToBytes(bytes int) {
 		r.evictBefore(r.base + 1)
 	}
 	if r.bytes == 0 && r.base == r.end && len(r.slots) > minSlots {
-		r.slots = make([]*eventstore.StreamMessage, minSlots)
+		r.slots = make([]*domain.StreamMessage, minSlots)
 	}
 }
 
@@ -189,7 +189,7 @@ func (r *ring) hasHoles() bool {
 }
 
 // fail ends the ring with an error.
-func (r *ring) fail(err *eventstore.Error) {
+func (r *ring) fail(err *domain.Error) {
 	r.updateAndWake(func() {
 		if r.err == nil {
 			r.err = err
@@ -200,7 +200,7 @@ func (r *ring) fail(err *eventstore.Error) {
 
 // firstHole returns the first range of empty slots, and the message before this range if the
 // ring has it.
-func (r *ring) firstHole() (from, to eventstore.Offset, before *eventstore.StreamMessage) {
+func (r *ring) firstHole() (from, to domain.Offset, before *domain.StreamMessage) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if r.err != nil {
@@ -217,16 +217,16 @@ func (r *ring) firstHole() (from, to eventstore.Offset, before *eventstore.Strea
 
 // ringBounds describes which messages a ring has.
 type ringBounds struct {
-	base, end         eventstore.Offset // end is the offset after the last known commit
-	streamFirstOffset eventstore.Offset // the stream's first offset
-	streamClosed      bool              // the stream is closed, and ends at closedAtOffset
-	closedAtOffset    eventstore.Offset
+	base, end         domain.Offset // end is the offset after the last known commit
+	streamFirstOffset domain.Offset // the stream's first offset
+	streamClosed      bool          // the stream is closed, and ends at closedAtOffset
+	closedAtOffset    domain.Offset
 	wake              <-chan struct{} // closed when there are more messages; nil if there are messages now
 }
 
 // read returns messages from offset n on, at most room of them. If it returns none, either
 // n lies before the ring, or the caller can wait for wake.
-func (r *ring) read(n eventstore.Offset, room int) ([]*eventstore.StreamMessage, ringBounds, error) {
+func (r *ring) read(n domain.Offset, room int) ([]*domain.StreamMessage, ringBounds, error) {
 	r.mu.RLock()
 	messages, s, err := r.readLocked(n, room)
 	s.wake = r.wake
@@ -247,7 +247,7 @@ func (r *ring) read(n eventstore.Offset, room int) ([]*eventstore.StreamMessage,
 	return messages, s, err
 }
 
-func (r *ring) readLocked(n eventstore.Offset, room int) (messages []*eventstore.StreamMessage, s ringBounds, err error) {
+func (r *ring) readLocked(n domain.Offset, room int) (messages []*domain.StreamMessage, s ringBounds, err error) {
 	s = r.boundsLocked()
 	if r.err != nil {
 		return nil, s, r.err
@@ -261,9 +261,9 @@ func (r *ring) readLocked(n eventstore.Offset, room int) (messages []*eventstore
 		count++
 	}
 	if count > 0 {
-		messages = make([]*eventstore.StreamMessage, count)
+		messages = make([]*domain.StreamMessage, count)
 		for i := range messages {
-			messages[i] = *r.slot(n + eventstore.Offset(i))
+			messages[i] = *r.slot(n + domain.Offset(i))
 		}
 	}
 	return messages, s, nil

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // newRing returns a ring without a hub.
@@ -22,16 +22,16 @@ func TestG7RingIsContiguous(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		limits := ringLimits{messages: rapid.IntRange(1, 40).Draw(t, "messages"), bytes: rapid.IntRange(500, 20_000).Draw(t, "bytes")}
 		r := newRing(limits)
-		end := eventstore.Offset(0) // end offset known to the ring
+		end := domain.Offset(0) // end offset known to the ring
 		anchored := false
-		offset := func(name string) eventstore.Offset {
-			return eventstore.Offset(rapid.IntRange(max(0, int(end)-50), int(end)+30).Draw(t, name))
+		offset := func(name string) domain.Offset {
+			return domain.Offset(rapid.IntRange(max(0, int(end)-50), int(end)+30).Draw(t, name))
 		}
 		t.Repeat(map[string]func(*rapid.T){
 			"put": func(t *rapid.T) {
-				var messages []*eventstore.StreamMessage
+				var messages []*domain.StreamMessage
 				for o, n := offset("first"), rapid.IntRange(0, 10).Draw(t, "n"); n > 0; o, n = o+1, n-1 {
-					messages = append(messages, &eventstore.StreamMessage{Offset: o, Payload: make([]byte, rapid.IntRange(0, 500).Draw(t, "size"))})
+					messages = append(messages, &domain.StreamMessage{Offset: o, Payload: make([]byte, rapid.IntRange(0, 500).Draw(t, "size"))})
 					end, anchored = max(end, o+1), true
 				}
 				r.updateAndWake(func() { r.put(messages) })
@@ -68,7 +68,7 @@ func TestG7RingIsContiguous(t *testing.T) {
 				require.Len(t, messages, int(r.readableEnd-r.base))
 				require.Equal(t, len(messages) == 0, s.wake != nil)
 				for i, m := range messages {
-					require.Equal(t, r.base+eventstore.Offset(i), m.Offset)
+					require.Equal(t, r.base+domain.Offset(i), m.Offset)
 				}
 			},
 		})
@@ -87,7 +87,7 @@ func TestRingWakes(t *testing.T) {
 	require.Equal(t, s.wake, same.wake, "all share one")
 	r.updateAndWake(func() { r.advanceEnd(6) })
 	require.NotNil(t, r.wake, "an empty slot wakes nobody")
-	r.updateAndWake(func() { r.put([]*eventstore.StreamMessage{{Offset: 5}}) })
+	r.updateAndWake(func() { r.put([]*domain.StreamMessage{{Offset: 5}}) })
 	<-s.wake
 	_, s, err = r.read(6, 1)
 	require.NoError(t, err)

@@ -15,6 +15,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/replication"
@@ -51,10 +52,10 @@ func run(t testing.TB, part func(context.Context) error) (stop func()) {
 }
 
 // wakes has the notifications of a notifier.
-type wakes chan []eventstore.ChannelID
+type wakes chan []domain.ChannelID
 
 // next returns the next notification.
-func (w wakes) next(t *testing.T) []eventstore.ChannelID {
+func (w wakes) next(t *testing.T) []domain.ChannelID {
 	t.Helper()
 	select {
 	case channels := <-w:

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -28,8 +29,8 @@ from leat_core.find_start($1, $2, $3, $4, nullif($5::bigint, 0)) f`
 
 // findStart finds a stream, and the offset at which a subscription starts.
 func (h *Hub) findStart(
-	ctx context.Context, stream string, start eventstore.Start,
-) (found streamState, next eventstore.Offset, err error) {
+	ctx context.Context, stream string, start domain.Start,
+) (found streamState, next domain.Offset, err error) {
 	args, err := startArgs(start)
 	if err != nil {
 		return found, 0, err
@@ -63,11 +64,11 @@ func retryWhileAhead(ctx context.Context, try func() error) (err error) {
 }
 
 func isOffsetAhead(err error) bool {
-	return errors.Is(err, &eventstore.Error{Code: eventstore.OffsetAhead})
+	return errors.Is(err, &domain.Error{Code: domain.OffsetAhead})
 }
 
 // checkNotAhead refuses an offset after the known end of the stream.
-func (s *Subscription) checkNotAhead(offset eventstore.Offset) error {
+func (s *Subscription) checkNotAhead(offset domain.Offset) error {
 	if end := max(s.nextOffset(), s.ring.bounds().end); offset >= end {
 		return offsetAheadError(s.stream.name, offset, s.positionAt(end))
 	}
@@ -101,8 +102,8 @@ func (s *Subscription) awaitRingVerified(ctx context.Context) error {
 	}
 }
 
-func offsetAheadError(name string, n eventstore.Offset, end eventstore.StreamPosition) *eventstore.Error {
-	e := eventstore.NewError(eventstore.OffsetAhead, "Stream %s ends before offset %d; %d is ahead.", name, end.Offset, n)
+func offsetAheadError(name string, n domain.Offset, end domain.StreamPosition) *domain.Error {
+	e := domain.NewError(domain.OffsetAhead, "Stream %s ends before offset %d; %d is ahead.", name, end.Offset, n)
 	e.Resume = &end
 	return e
 }

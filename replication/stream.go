@@ -7,58 +7,57 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
 // streamState describes a stream as it is in the table.
 type streamState struct {
-	channel              eventstore.ChannelID
+	channel              domain.ChannelID
 	name                 string
 	kind                 string
-	epoch                eventstore.Position
+	epoch                domain.Position
 	deleted              bool
-	first                eventstore.Offset
-	end                  eventstore.Offset
-	successorEpoch       eventstore.Position // epoch of a new stream that has reused this stream's name, or 0
-	successorFirstOffset eventstore.Offset   // first offset of the new stream that has reused the name
-	hasDeliveredRow      bool                // the log still has the last delivered row (the mark)
-	closed               bool                // there will be no messages after end
+	first                domain.Offset
+	end                  domain.Offset
+	successorEpoch       domain.Position // epoch of a new stream that has reused this stream's name, or 0
+	successorFirstOffset domain.Offset   // first offset of the new stream that has reused the name
+	hasDeliveredRow      bool            // the log still has the last delivered row (the mark)
+	closed               bool            // there will be no messages after end
 }
 
 // goneError returns why the stream cannot be read any more, or nil.
-func (s *streamState) goneError() *eventstore.Error {
+func (s *streamState) goneError() *domain.Error {
 	switch {
 	case !s.deleted:
 		return nil
 	case s.successorEpoch == 0:
 		return streamNotFoundError(s.name)
 	default:
-		return epochChangedError(s.name, eventstore.StreamPosition{Epoch: s.successorEpoch, Offset: s.successorFirstOffset})
+		return epochChangedError(s.name, domain.StreamPosition{Epoch: s.successorEpoch, Offset: s.successorFirstOffset})
 	}
 }
 
-func streamNotFoundError(name string) *eventstore.Error {
-	return eventstore.NewError(eventstore.ChannelNotFound, "There is no stream %.300q.", name)
+func streamNotFoundError(name string) *domain.Error {
+	return domain.NewError(domain.ChannelNotFound, "There is no stream %.300q.", name)
 }
 
-func epochChangedError(name string, resume eventstore.StreamPosition) *eventstore.Error {
-	e := eventstore.NewError(eventstore.EpochChanged,
+func epochChangedError(name string, resume domain.StreamPosition) *domain.Error {
+	e := domain.NewError(domain.EpochChanged,
 		"The stream %q was deleted and declared again: its offsets belong to other messages now.", name)
 	e.Resume = &resume
 	return e
 }
 
-func offsetGoneError(name string, n eventstore.Offset, resume eventstore.StreamPosition) *eventstore.Error {
-	e := eventstore.NewError(eventstore.OffsetGone,
+func offsetGoneError(name string, n domain.Offset, resume domain.StreamPosition) *domain.Error {
+	e := domain.NewError(domain.OffsetGone,
 		"The stream %q keeps messages from offset %d on; %d was trimmed.", name, resume.Offset, n)
 	e.Resume = &resume
 	return e
 }
 
-func streamClosedError(name string, end eventstore.StreamPosition) *eventstore.Error {
-	e := eventstore.NewError(eventstore.StreamIsClosed, "The stream %q is closed: it ends at offset %d.", name, end.Offset)
+func streamClosedError(name string, end domain.StreamPosition) *domain.Error {
+	e := domain.NewError(domain.StreamIsClosed, "The stream %q is closed: it ends at offset %d.", name, end.Offset)
 	e.Resume = &end
 	return e
 }
@@ -120,7 +119,7 @@ func streamStates(ctx context.Context, pool *pgxpool.Pool, channels []int32, mar
 
 // streamByID queries a stream's current state. It returns an error if the stream does not exist or can no longer be
 // read.
-func streamByID(ctx context.Context, pool *pgxpool.Pool, name string, channel eventstore.ChannelID, of deliveredRow) (s streamState, err error) {
+func streamByID(ctx context.Context, pool *pgxpool.Pool, name string, channel domain.ChannelID, of deliveredRow) (s streamState, err error) {
 	states, err := streamStates(ctx, pool, []int32{int32(channel)}, []deliveredRow{of})
 	switch {
 	case err != nil:
@@ -133,7 +132,7 @@ func streamByID(ctx context.Context, pool *pgxpool.Pool, name string, channel ev
 		return s, gone
 	}
 	if s.kind != spec.Stream {
-		e := eventstore.NewError(eventstore.ChannelNotFound, "There is no stream %q: it is a channel of kind %s.", name, s.kind)
+		e := domain.NewError(domain.ChannelNotFound, "There is no stream %q: it is a channel of kind %s.", name, s.kind)
 		e.Subcode = domain.SubcodeWrongKind
 		return s, e
 	}

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/matching"
 	"leat/eventstore/readbudget"
 	"leat/eventstore/spec"
@@ -30,20 +31,20 @@ type Subscription struct {
 	hub             *Hub
 	ring            *ring
 	stream          streamState
-	request         eventstore.SubscribeRequest
+	request         domain.SubscribeRequest
 	membership      *membership // nil without a replication point
 	pattern         eventstore.Pattern
 	client          *readbudget.Client // nil if the subscriber is within the broker
-	subscribedReply eventstore.Subscribed
-	startPageRead   func(c streamlog.Cursor, below eventstore.Offset) // starts the read of a page
-	cancelPageRead  context.CancelFunc                                // cancels the running page read
+	subscribedReply domain.Subscribed
+	startPageRead   func(c streamlog.Cursor, below domain.Offset) // starts the read of a page
+	cancelPageRead  context.CancelFunc                            // cancels the running page read
 	closed          chan struct{}
 	windowFreed     chan struct{} // tells Next that the flow-control window has room
 	pageArrived     chan struct{} // tells Next that a page has arrived
 
 	// Only Next uses these fields.
 	pageCursor          streamlog.Cursor // the next read of the table begins here
-	page                []*eventstore.StreamMessage
+	page                []*domain.StreamMessage
 	pageReadRunning     bool
 	membershipChanged   bool   // the membership has changed
 	reportedPauseReason string // the pause reason last reported to the subscriber
@@ -51,7 +52,7 @@ type Subscription struct {
 	err                 error  // why the subscription ended
 
 	mu             sync.Mutex
-	next           eventstore.Offset          // the subscription has delivered or skipped all messages before it
+	next           domain.Offset              // the subscription has delivered or skipped all messages before it
 	partitions     map[int]*assignedPartition // by partition
 	prefetchedPage *pageResult                // result of the page read in progress
 	sending        *readbudget.Hold           // memory of the current page, or else of the last batch from the ring
@@ -60,8 +61,8 @@ type Subscription struct {
 }
 
 // Subscribe begins a subscription. If the request is not valid, the error is an
-// *eventstore.Error.
-func (h *Hub) Subscribe(ctx context.Context, request eventstore.SubscribeRequest) (*Subscription, error) {
+// *domain.Error.
+func (h *Hub) Subscribe(ctx context.Context, request domain.SubscribeRequest) (*Subscription, error) {
 	s, err := h.subscribe(ctx, request)
 	if err != nil {
 		return nil, eventstore.FromPg(err)
@@ -69,7 +70,7 @@ func (h *Hub) Subscribe(ctx context.Context, request eventstore.SubscribeRequest
 	return s, nil
 }
 
-func (h *Hub) subscribe(ctx context.Context, request eventstore.SubscribeRequest) (*Subscription, error) {
+func (h *Hub) subscribe(ctx context.Context, request domain.SubscribeRequest) (*Subscription, error) {
 	s := &Subscription{
 		hub: h, request: request, client: readbudget.ClientOf(ctx), partitions: map[int]*assignedPartition{0: {}},
 		closed: make(chan struct{}), windowFreed: make(chan struct{}, 1), pageArrived: make(chan struct{}, 1),
@@ -91,7 +92,7 @@ func (h *Hub) subscribe(ctx context.Context, request eventstore.SubscribeRequest
 	}
 	reading, cancel := h.newContext()
 	s.cancelPageRead = cancel
-	s.startPageRead = func(c streamlog.Cursor, below eventstore.Offset) {
+	s.startPageRead = func(c streamlog.Cursor, below domain.Offset) {
 		if h.pageReads.begin() {
 			go s.readPageWithRetry(reading, c, below)
 		}
@@ -113,7 +114,7 @@ func (s *Subscription) validateRequest() error {
 	case s.request.Window < 0:
 		return invalidFieldError("window", "must not be negative")
 	case s.request.Point != "" && s.hub.config.Points == nil:
-		return eventstore.NewError(eventstore.PointNotFound, "This broker keeps no replication points.")
+		return domain.NewError(domain.PointNotFound, "This broker keeps no replication points.")
 	case s.request.Point != "":
 		return nil
 	case s.request.Partitions != 0:
@@ -127,7 +128,7 @@ func (s *Subscription) validateRequest() error {
 
 // withErrorField adds the name of the invalid field to an error.
 func withErrorField(field string, err error) error {
-	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Field == "" {
+	if e, ok := errors.AsType[*domain.Error](err); ok && e.Field == "" {
 		e.Field = field
 	}
 	return err
@@ -177,7 +178,7 @@ func (s *Subscription) attachToRing(ctx context.Context) (err error) {
 }
 
 // Subscribed returns the position at which the subscription began.
-func (s *Subscription) Subscribed() eventstore.Subscribed { return s.subscribedReply }
+func (s *Subscription) Subscribed() domain.Subscribed { return s.subscribedReply }
 
 // Close ends the subscription. A caller may call it at any time, and more than once.
 func (s *Subscription) Close() {
@@ -197,7 +198,7 @@ func (s *Subscription) Close() {
 }
 
 // messageFilter reports whether a message is for a point. leat_core.selects does the same for readers in SQL.
-type messageFilter func(m *eventstore.StreamMessage) bool
+type messageFilter func(m *domain.StreamMessage) bool
 
 // filterOf compiles a replication point's match rule, as validated by leat_core.checked_match, into a message filter.
 // It returns nil if the point accepts all messages.
@@ -206,7 +207,7 @@ func filterOf(match *spec.Match) (messageFilter, error) {
 	if selects == nil {
 		return nil, err
 	}
-	return func(m *eventstore.StreamMessage) bool { return selects(m.RoutingKey, m.Headers) }, nil
+	return func(m *domain.StreamMessage) bool { return selects(m.RoutingKey, m.Headers) }, nil
 }
 
 // normalizeKeyPattern normalizes a subscriber's routing key pattern for leat.points, where "" means all keys.

@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
 	"leat/eventstore/supervise"
 )
@@ -206,12 +206,12 @@ type Sink interface {
 	Interrupted()
 	// Wants reports whether this broker has a subscription to the stream. If not, the tail skips the row.
 	// The tail calls it for every row, with the stream's new end offset.
-	Wants(channel eventstore.ChannelID, end eventstore.Offset) bool
+	Wants(channel domain.ChannelID, end domain.Offset) bool
 	// Message takes one message. The sink may keep it.
-	Message(channel eventstore.ChannelID, message *eventstore.StreamMessage)
+	Message(channel domain.ChannelID, message *domain.StreamMessage)
 	// Batch announces n routed copies that share one log row, starting at the given offset. That row has no payloads:
 	// they are in the rows of the original messages.
-	Batch(channel eventstore.ChannelID, first eventstore.Offset, n int)
+	Batch(channel domain.ChannelID, first domain.Offset, n int)
 	// Flush tells the sink to deliver the messages that it has. The tail calls it when no
 	// more data has arrived, or after some hundred messages.
 	Flush()
@@ -227,13 +227,13 @@ func (Silent) Live() {}
 func (Silent) Interrupted() {}
 
 // Wants returns false.
-func (Silent) Wants(eventstore.ChannelID, eventstore.Offset) bool { return false }
+func (Silent) Wants(domain.ChannelID, domain.Offset) bool { return false }
 
 // Message does nothing.
-func (Silent) Message(eventstore.ChannelID, *eventstore.StreamMessage) {}
+func (Silent) Message(domain.ChannelID, *domain.StreamMessage) {}
 
 // Batch does nothing.
-func (Silent) Batch(eventstore.ChannelID, eventstore.Offset, int) {}
+func (Silent) Batch(domain.ChannelID, domain.Offset, int) {}
 
 // Flush does nothing.
 func (Silent) Flush() {}

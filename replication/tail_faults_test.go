@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -93,8 +93,8 @@ func TestTailReconnectsAfterRestart_System(t *testing.T) {
 		require.NoError(t, server.Restart(ctx))
 		tl.live(t, i+2)
 		require.Eventually(t, func() bool { return pool.Ping(ctx) == nil }, timeout, 5*time.Millisecond)
-		put(t, pool, 1, eventstore.Offset(i))
-		require.Equal(t, eventstore.Offset(i), tl.sink.next(t, 1)[0].Offset)
+		put(t, pool, 1, domain.Offset(i))
+		require.Equal(t, domain.Offset(i), tl.sink.next(t, 1)[0].Offset)
 	}
 }
 
@@ -109,9 +109,9 @@ type counter struct {
 
 func (c *counter) Live() { c.live.Store(true) }
 
-func (c *counter) Wants(eventstore.ChannelID, eventstore.Offset) bool { return true }
+func (c *counter) Wants(domain.ChannelID, domain.Offset) bool { return true }
 
-func (c *counter) Message(_ eventstore.ChannelID, m *eventstore.StreamMessage) {
+func (c *counter) Message(_ domain.ChannelID, m *domain.StreamMessage) {
 	if int64(m.Offset) != c.n.Add(1)-1 {
 		c.bad.Add(1)
 	}
@@ -158,7 +158,7 @@ func TestG7ExactThroughLostSlots(t *testing.T) {
 		tl := startTail(t, pool, address, func(c *replication.TailConfig) {
 			c.Decoder, c.Sink, c.Wanted = decoder, hub, hub.Reading
 		})
-		r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{Stream: "s"}))
+		r := read(t, s.subscribe(hub, domain.SubscribeRequest{Stream: "s"}))
 		random := rand.New(rand.NewPCG(1, 2))
 		for range 300 {
 			if random.IntN(2) == 0 {

@@ -10,21 +10,21 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/replication"
 )
 
 // taken is a message or a row of copies that a sink has received, as text.
 type taken struct {
-	Channel eventstore.ChannelID
-	Offset  eventstore.Offset
+	Channel domain.ChannelID
+	Offset  domain.Offset
 	Copies  int // number of routed copies in the batch; 0 for a single published message
 	Text    string
 }
 
 // sink keeps the messages of a tail after each flush.
 type sink struct {
-	wanted map[eventstore.ChannelID]bool // nil means all
+	wanted map[domain.ChannelID]bool // nil means all
 
 	mu        sync.Mutex
 	live      bool
@@ -48,11 +48,11 @@ func (s *sink) Interrupted() {
 	s.live = false
 }
 
-func (s *sink) Wants(channel eventstore.ChannelID, _ eventstore.Offset) bool {
+func (s *sink) Wants(channel domain.ChannelID, _ domain.Offset) bool {
 	return s.wanted == nil || s.wanted[channel]
 }
 
-func (s *sink) Message(channel eventstore.ChannelID, m *eventstore.StreamMessage) {
+func (s *sink) Message(channel domain.ChannelID, m *domain.StreamMessage) {
 	var version string
 	if m.Version > 0 {
 		version = fmt.Sprintf("v%d ", m.Version)
@@ -64,7 +64,7 @@ func (s *sink) Message(channel eventstore.ChannelID, m *eventstore.StreamMessage
 		m.RoutingKey, m.ContentType, string(m.Headers), m.PublishedAt.Format(time.RFC3339Nano), m.Payload)})
 }
 
-func (s *sink) Batch(channel eventstore.ChannelID, first eventstore.Offset, n int) {
+func (s *sink) Batch(channel domain.ChannelID, first domain.Offset, n int) {
 	s.take(taken{Channel: channel, Offset: first, Copies: n})
 }
 
@@ -134,7 +134,7 @@ func (tl *tail) live(t *testing.T, n int) {
 }
 
 // put appends a message of a stream to the log.
-func put(t *testing.T, pool *pgxpool.Pool, channel eventstore.ChannelID, offset eventstore.Offset) {
+func put(t *testing.T, pool *pgxpool.Pool, channel domain.ChannelID, offset domain.Offset) {
 	t.Helper()
 	_, err := pool.Exec(ctx, `
 		insert into leat.events (kind, channel_id, stream_offset, routing_key, payload)

@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -97,7 +97,7 @@ func TestTailWaitsForStandby_System(t *testing.T) {
 		// A cancelled wait makes the commit visible.
 		exec(t, pool, fmt.Sprintf(`select pg_cancel_backend(%d)`, first))
 		got := tl.sink.next(t, 2)
-		require.Equal(t, []eventstore.ChannelID{1, 2}, []eventstore.ChannelID{got[0].Channel, got[1].Channel})
+		require.Equal(t, []domain.ChannelID{1, 2}, []domain.ChannelID{got[0].Channel, got[1].Channel})
 
 		// The tail stops reading when it holds too much, and keeps its connection.
 		const large = 60 // 6 MB exceed what the tail and its Unix socket hold
@@ -112,7 +112,7 @@ func TestTailWaitsForStandby_System(t *testing.T) {
 		await(t, pool, commitsWait, 3)
 
 		waitFor("")
-		require.Equal(t, eventstore.ChannelID(5), tl.sink.next(t, 1+large+1)[1+large].Channel)
+		require.Equal(t, domain.ChannelID(5), tl.sink.next(t, 1+large+1)[1+large].Channel)
 		await(t, pool, `confirmed_flush_lsn >= $1::pg_lsn from pg_replication_slots`, end.String())
 		require.Zero(t, tl.State().Reconnects)
 	})
@@ -138,7 +138,7 @@ func TestG7TailThroughFailover_System(t *testing.T) {
 	s := newStream(t, old, "s")
 	tl := startTail(t, pool, address, func(c *replication.TailConfig) { c.Sink, c.StatusEvery = hub, 20*time.Millisecond })
 	require.Eventually(t, func() bool { return tl.State().Mode == replication.ModeWAL }, timeout, 5*time.Millisecond)
-	r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
+	r := read(t, s.subscribe(hub, domain.SubscribeRequest{}))
 	s.append(5)
 	r.until(5)
 	await(t, old, `confirmed_flush_lsn >= $1::pg_lsn from pg_replication_slots`, ask[string](t, old, `select pg_current_wal_flush_lsn()::text`))

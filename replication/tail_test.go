@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/replication"
 )
@@ -96,13 +97,13 @@ func TestTailDecodes(t *testing.T) {
 		pool, address := dbtest.NewURL(t)
 		tl := startTail(t, pool, address, func(c *replication.TailConfig) {
 			c.Decoder = decoder
-			c.Sink.(*sink).wanted = map[eventstore.ChannelID]bool{7: true}
+			c.Sink.(*sink).wanted = map[domain.ChannelID]bool{7: true}
 		})
 		tl.live(t, 1)
 		exec(t, pool, golden)
 		require.Equal(t, goldenEvents(), tl.sink.next(t, 5))
 		put(t, pool, 7, 7)
-		require.Equal(t, eventstore.Offset(7), tl.sink.next(t, 1)[0].Offset)
+		require.Equal(t, domain.Offset(7), tl.sink.next(t, 1)[0].Offset)
 	})
 }
 
@@ -145,8 +146,8 @@ func TestTailComesBack(t *testing.T) {
 		for i := range 3 {
 			tl.live(t, i+1)
 			slots[tl.State().Slot] = true
-			put(t, pool, 1, eventstore.Offset(i))
-			require.Equal(t, eventstore.Offset(i), tl.sink.next(t, 1)[0].Offset)
+			put(t, pool, 1, domain.Offset(i))
+			require.Equal(t, domain.Offset(i), tl.sink.next(t, 1)[0].Offset)
 			require.True(t, ask[bool](t, pool, killWalsender))
 		}
 		tl.live(t, 4)
@@ -171,20 +172,20 @@ func TestDroppedPublicationIsRecreated_Long(t *testing.T) {
 	} {
 		tl.live(t, i+1)
 		put(t, pool, 1, 1)
-		require.Equal(t, eventstore.Offset(1), tl.sink.next(t, 1)[0].Offset, harm)
+		require.Equal(t, domain.Offset(1), tl.sink.next(t, 1)[0].Offset, harm)
 		exec(t, pool, harm)
 		exec(t, pool, killWalsender)
 	}
 	tl.live(t, 6)
 	put(t, pool, 1, 1)
-	require.Equal(t, eventstore.Offset(1), tl.sink.next(t, 1)[0].Offset)
+	require.Equal(t, domain.Offset(1), tl.sink.next(t, 1)[0].Offset)
 
 	// The WAL tail notices the dropped publication at the next message, without having to reconnect first.
 	exec(t, pool, `drop publication leat_streams`)
 	put(t, pool, 1, 2)
 	tl.live(t, 7)
 	put(t, pool, 1, 3)
-	require.Equal(t, eventstore.Offset(3), tl.sink.next(t, 1)[0].Offset)
+	require.Equal(t, domain.Offset(3), tl.sink.next(t, 1)[0].Offset)
 }
 
 // Retention rewrites the stream messages that it keeps. The WAL tail must not mistake those rows for new messages.
@@ -202,6 +203,6 @@ func TestTailOmitsKeptEvents(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, 1, ask[int](t, pool, `select count(*) from leat.events where position <= $1`, to))
 		exec(t, pool, `select leat.publish('s', '2')`)
-		require.Equal(t, eventstore.Offset(1), tl.sink.next(t, 1)[0].Offset)
+		require.Equal(t, domain.Offset(1), tl.sink.next(t, 1)[0].Offset)
 	})
 }

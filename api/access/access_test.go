@@ -24,6 +24,7 @@ import (
 	"leat/api/access"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
@@ -135,7 +136,7 @@ func TestDenialsAddUp(t *testing.T) {
 	require.NoError(t, pool.QueryRow(t.Context(), `select min(name) from leat.users`).Scan(&user))
 	refuse := func(user, route string, host int) {
 		r := &http.Request{RemoteAddr: fmt.Sprintf("192.0.2.%d:1", host)}
-		guard.Note(r, &eventstore.Error{Code: api.Forbidden}, access.Identity{User: user}, "", access.Denied{Route: route})
+		guard.Note(r, &domain.Error{Code: api.Forbidden}, access.Identity{User: user}, "", access.Denied{Route: route})
 	}
 	for i := range 1000 {
 		refuse("", "stranger", i%250)
@@ -159,7 +160,7 @@ func TestClosedWithoutUsers(t *testing.T) {
 	t.Parallel()
 	guard := access.New(access.Config{Closed: true})
 	_, err := guard.Identify(httptest.NewRequest(http.MethodGet, "/", nil), "")
-	require.ErrorIs(t, err, &eventstore.Error{Code: api.Unauthenticated})
+	require.ErrorIs(t, err, &domain.Error{Code: api.Unauthenticated})
 	require.False(t, guard.Open())
 	require.True(t, access.New(access.Config{}).Open())
 }
@@ -177,7 +178,7 @@ func TestDatabaseHangs_Long(t *testing.T) {
 
 	_, err = guard.Identify(requestWith(secret), "")
 	require.NoError(t, err)
-	unknown := eventstore.Error{Code: eventstore.DatabaseUnavailable}
+	unknown := domain.Error{Code: domain.DatabaseUnavailable}
 	_, err = guard.Identify(requestWith(commands.NewSecret()), "")
 	require.ErrorIs(t, err, &unknown)
 	for _, name := range []string{"ann", "nobody"} {
@@ -196,7 +197,7 @@ func TestWrongPasswordBecomesRight(t *testing.T) {
 	r := httptest.NewRequest(http.MethodGet, "/", nil)
 	r.SetBasicAuth("bob", "correct horse")
 	id, err := guard.Identify(r, "")
-	require.ErrorIs(t, err, &eventstore.Error{Code: api.Unauthenticated})
+	require.ErrorIs(t, err, &domain.Error{Code: api.Unauthenticated})
 	require.Empty(t, id.User)
 
 	_, err = other.CreateUser(t.Context(), "test", commands.UserSpec{Name: "bob", Password: "correct horse"})
@@ -218,7 +219,7 @@ func TestCertificates(t *testing.T) {
 	}
 	for _, r := range []*http.Request{with("bob", time.Now().Add(time.Hour)), with("", time.Now().Add(time.Hour)), with("ann", time.Now().Add(-time.Minute))} {
 		_, err := guard.Identify(r, "")
-		require.ErrorIs(t, err, &eventstore.Error{Code: api.Unauthenticated})
+		require.ErrorIs(t, err, &domain.Error{Code: api.Unauthenticated})
 	}
 	id, err := guard.Identify(with("ann", time.Now().Add(time.Second)), "")
 	require.NoError(t, err)
@@ -266,7 +267,7 @@ func FuzzAuthorization(f *testing.F) {
 	f.Fuzz(func(t *testing.T, header string) {
 		user, secret, err := access.ParseAuthorization(header)
 		if err != nil {
-			refusal, ok := errors.AsType[*eventstore.Error](err)
+			refusal, ok := errors.AsType[*domain.Error](err)
 			require.True(t, ok)
 			require.Equal(t, api.Unauthenticated, refusal.Code)
 			if len(header) > 20 {

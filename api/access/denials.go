@@ -16,17 +16,18 @@ import (
 	"leat/api/internal/tokentext"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Denied describes a denied request. No field may contain a secret. The caller sets Route and Channel, and Guard.Note
 // fills in the rest.
 type Denied struct {
-	Route   string          `json:"route"` // route pattern, without names and ids
-	Channel string          `json:"channel,omitempty"`
-	Code    eventstore.Code `json:"code"`
-	User    string          `json:"user,omitempty"`
-	Token   string          `json:"token,omitempty"`  // id of the token or session
-	Remote  string          `json:"remote,omitempty"` // address of the client
+	Route   string      `json:"route"` // route pattern, without names and ids
+	Channel string      `json:"channel,omitempty"`
+	Code    domain.Code `json:"code"`
+	User    string      `json:"user,omitempty"`
+	Token   string      `json:"token,omitempty"`  // id of the token or session
+	Remote  string      `json:"remote,omitempty"` // address of the client
 }
 
 // denial is an access.denied event.
@@ -103,7 +104,7 @@ func (g *Guard) NoteConnection(conn net.Conn, err error, id Identity, actor stri
 }
 
 func (g *Guard) noteDenial(address string, err error, id Identity, actor string, d Denied) {
-	refusal, ok := errors.AsType[*eventstore.Error](err)
+	refusal, ok := errors.AsType[*domain.Error](err)
 	if !ok || refusal.Code != api.Unauthenticated && refusal.Code != api.Forbidden && refusal.Code != api.TooManyAttempts && !errors.Is(err, errExpired) {
 		return
 	}

@@ -15,7 +15,7 @@ import (
 	"leat/api"
 	"leat/commands"
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 	"leat/queries"
 )
@@ -34,8 +34,8 @@ type Config struct {
 	Logger   *slog.Logger
 	// Closed says that requests need credentials even if there are no users.
 	Closed bool
-	LogID  eventstore.LogID // part of the name of the session cookie; default: none
-	Issuer Issuer           // external OIDC issuer; default: none
+	LogID  domain.LogID // part of the name of the session cookie; default: none
+	Issuer Issuer       // external OIDC issuer; default: none
 }
 
 // Guard authenticates and authorizes requests from an in-memory copy of all users and tokens. Create it with New.
@@ -279,11 +279,11 @@ func (g *Guard) checkAt(id Identity, need Right, channel string, now time.Time) 
 	case u.hasRight(need, channel):
 		return nil
 	case channel == "" && need&OnChannel != 0:
-		return eventstore.NewError(api.Forbidden, "The user %s needs the right %s on all channels (#).", id.User, need)
+		return domain.NewError(api.Forbidden, "The user %s needs the right %s on all channels (#).", id.User, need)
 	case need&OnChannel != 0:
-		return eventstore.NewError(api.Forbidden, "The user %s needs the right %s on the channel %.300q.", id.User, need, channel)
+		return domain.NewError(api.Forbidden, "The user %s needs the right %s on the channel %.300q.", id.User, need, channel)
 	default:
-		return eventstore.NewError(api.Forbidden, "The role of the user %s does not allow this.", id.User)
+		return domain.NewError(api.Forbidden, "The role of the user %s does not allow this.", id.User)
 	}
 }
 
@@ -319,14 +319,14 @@ func (g *Guard) User(id Identity) (queries.User, bool) {
 }
 
 func unauthenticated(format string, args ...any) error {
-	return eventstore.NewError(api.Unauthenticated, format, args...)
+	return domain.NewError(api.Unauthenticated, format, args...)
 }
 
 // errExpired marks errors about expired credentials, which the client can renew.
 var errExpired = errors.New("expired")
 
 func expiredError(format string, args ...any) error {
-	e := eventstore.NewError(api.Unauthenticated, format, args...)
+	e := domain.NewError(api.Unauthenticated, format, args...)
 	e.Cause = errExpired
 	return e
 }
@@ -363,7 +363,7 @@ func (s *accessSnapshot) authenticatedUser(id Identity, now time.Time) (*user, e
 	u := s.user(id)
 	switch {
 	case u == nil && id.mappedClaims != nil:
-		return nil, eventstore.NewError(api.Forbidden, "No user of the broker has a claim of %s any more.", id.User)
+		return nil, domain.NewError(api.Forbidden, "No user of the broker has a claim of %s any more.", id.User)
 	case u == nil:
 		return nil, unauthenticated("The user %s was deleted.", id.User)
 	case u.Disabled:

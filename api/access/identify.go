@@ -18,7 +18,7 @@ import (
 
 	"leat/api"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Cookie is the name of the cookie that carries a session. Browsers share cookies among all ports of a host, so a login
@@ -70,7 +70,7 @@ func (g *Guard) Identify(r *http.Request, ticket string) (Identity, error) {
 		identity, err := g.identifyByTicket(r.Context(), ticket)
 		if errors.Is(err, errExpired) && strings.EqualFold(r.Header.Get("Upgrade"), "websocket") {
 			// Clients take unauthenticated as final. But a ticket is also lost in a failover, and expires while a process is frozen.
-			retry := eventstore.NewError(api.TokenExpired, "The ticket was used already, or it or its token has expired: get another one.")
+			retry := domain.NewError(api.TokenExpired, "The ticket was used already, or it or its token has expired: get another one.")
 			retry.Cause = err
 			return identity, retry
 		}
@@ -216,7 +216,7 @@ func (s *accessSnapshot) identityOfSubject(who oidcSubject) (Identity, error) {
 			}
 		}
 	}
-	return identity, eventstore.NewError(api.Forbidden,
+	return identity, domain.NewError(api.Forbidden,
 		"No user of the broker has a claim of %s. Of the claims that users have, the token has only: %.300s.%s",
 		who.name, cmp.Or(strings.Join(near, ", "), "none"), explainGroupOverage(who.claims))
 }

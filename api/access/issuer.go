@@ -20,6 +20,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -120,7 +121,7 @@ func (i *oidcVerifier) discover(url string) (*discovery, error) {
 		return told, nil
 	})
 	if mismatch, ok := errors.AsType[*oidc.IssuerMismatchError](err); ok {
-		e := eventstore.NewError(api.IssuerUnavailable, "The issuer calls itself %.300q, but --oidc-issuer is %q. They must be equal, including a trailing slash.", mismatch.Discovered, url)
+		e := domain.NewError(api.IssuerUnavailable, "The issuer calls itself %.300q, but --oidc-issuer is %q. They must be equal, including a trailing slash.", mismatch.Discovered, url)
 		e.Cause = errors.New(e.Message)
 		return nil, e
 	}
@@ -144,7 +145,7 @@ func (g *Guard) probeIssuer(ctx context.Context) {
 }
 
 func issuerUnavailable(cause error) error {
-	e := eventstore.NewError(api.IssuerUnavailable, "The broker cannot reach the issuer of the token now.")
+	e := domain.NewError(api.IssuerUnavailable, "The broker cannot reach the issuer of the token now.")
 	e.Cause = cause
 	return e
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // lockouts is a gate at which all users have the same password.
@@ -22,7 +22,7 @@ type lockouts struct {
 	guesses  int
 }
 
-const accepted eventstore.Code = "accepted"
+const accepted domain.Code = "accepted"
 
 // withLockouts runs a test in which ann has logged in from the address "office".
 func withLockouts(t *testing.T, test func(*testing.T, *lockouts)) {
@@ -35,7 +35,7 @@ func withLockouts(t *testing.T, test func(*testing.T, *lockouts)) {
 }
 
 // logIn returns the outcome of a login, or "" if it has left. A verification lasts for the given time.
-func (s *lockouts) logIn(ctx context.Context, user, password, address string, takes time.Duration) eventstore.Code {
+func (s *lockouts) logIn(ctx context.Context, user, password, address string, takes time.Duration) domain.Code {
 	key := s.gate.cache.key(user, s.password, password)
 	id, err := s.gate.do(ctx, key, user, address, func() (Identity, error) {
 		<-time.After(takes)
@@ -47,7 +47,7 @@ func (s *lockouts) logIn(ctx context.Context, user, password, address string, ta
 		s.gate.cache.recordCorrect(key, id)
 		return id, nil
 	})
-	if refusal, refused := errors.AsType[*eventstore.Error](err); refused {
+	if refusal, refused := errors.AsType[*domain.Error](err); refused {
 		return refusal.Code
 	}
 	if id.User == user {
@@ -57,7 +57,7 @@ func (s *lockouts) logIn(ctx context.Context, user, password, address string, ta
 }
 
 // expect checks the outcome of a login whose client does not wait for its turn.
-func (s *lockouts) expect(want eventstore.Code, user, password, address string) {
+func (s *lockouts) expect(want domain.Code, user, password, address string) {
 	s.t.Helper()
 	ctx, leave := context.WithCancel(s.t.Context())
 	leave()
@@ -65,7 +65,7 @@ func (s *lockouts) expect(want eventstore.Code, user, password, address string) 
 }
 
 // guess tries a number of new wrong passwords.
-func (s *lockouts) guess(count int, want eventstore.Code, user, address string) {
+func (s *lockouts) guess(count int, want domain.Code, user, address string) {
 	s.t.Helper()
 	for range count {
 		s.guesses++
@@ -74,8 +74,8 @@ func (s *lockouts) guess(count int, want eventstore.Code, user, address string) 
 }
 
 // beginSlowly begins a login whose verification takes a millisecond.
-func (s *lockouts) beginSlowly(user, password, address string) <-chan eventstore.Code {
-	outcome := make(chan eventstore.Code, 1)
+func (s *lockouts) beginSlowly(user, password, address string) <-chan domain.Code {
+	outcome := make(chan domain.Code, 1)
 	go func() { outcome <- s.logIn(s.t.Context(), user, password, address, time.Millisecond) }()
 	synctest.Wait()
 	return outcome

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -18,8 +18,8 @@ const (
 	maxWaitingLogins = 2000
 )
 
-var errLoginsOverloaded = &eventstore.Error{
-	Code: eventstore.Overloaded, Index: -1, RetryAfter: time.Second,
+var errLoginsOverloaded = &domain.Error{
+	Code: domain.Overloaded, Index: -1, RetryAfter: time.Second,
 	Message: "Too many logins from this address, or for this user, are waiting to be verified; try again soon.",
 }
 
@@ -273,7 +273,7 @@ func (a *allowance) release(key string) []*login {
 }
 
 func tooManyAttempts(wait time.Duration) error {
-	e := eventstore.NewError(api.TooManyAttempts, "There were too many wrong passwords from this address, or for this user; wait %v.", wait.Round(time.Second))
+	e := domain.NewError(api.TooManyAttempts, "There were too many wrong passwords from this address, or for this user; wait %v.", wait.Round(time.Second))
 	e.RetryAfter = wait
 	return e
 }

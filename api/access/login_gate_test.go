@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // heldLogins is a gate whose verifications last until the test gives them a verdict.
@@ -64,7 +64,7 @@ func (h *heldLogins) judge(count int, verdict error) {
 }
 
 // outcomes counts logins by their error code, or as "ok" or "left".
-type outcomes map[eventstore.Code]int
+type outcomes map[domain.Code]int
 
 // ended returns the logins that have ended since the last call.
 func (h *heldLogins) ended() outcomes {
@@ -72,7 +72,7 @@ func (h *heldLogins) ended() outcomes {
 	counts := outcomes{}
 	for len(h.results) > 0 {
 		err := <-h.results
-		switch refusal, refused := errors.AsType[*eventstore.Error](err); {
+		switch refusal, refused := errors.AsType[*domain.Error](err); {
 		case refused:
 			counts[refusal.Code]++
 		case err == nil:
@@ -134,14 +134,14 @@ func TestWaitingLoginsAreBounded(t *testing.T) {
 	withHeldLogins(t, func(t *testing.T, h *heldLogins) {
 		ctx, leave := context.WithCancel(t.Context())
 		h.beginBehindProxy(ctx, 10+maxWaitingLogins+3)
-		require.Equal(t, outcomes{eventstore.Overloaded: 3}, h.ended())
+		require.Equal(t, outcomes{domain.Overloaded: 3}, h.ended())
 		leave()
 		require.Equal(t, outcomes{"left": maxWaitingLogins}, h.ended())
 
 		h.begin(t.Context(), "ann", "password", "proxy")
 		require.Empty(t, h.ended(), "those that left have made room")
 		<-time.After(maxLoginWait)
-		require.Equal(t, outcomes{eventstore.Overloaded: 1}, h.ended())
+		require.Equal(t, outcomes{domain.Overloaded: 1}, h.ended())
 
 		h.judge(10, errWrongPassword)
 		h.begin(t.Context(), "ann", "password", "proxy")

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/oauth2"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -52,7 +52,7 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 	ctx = oidc.ClientContext(ctx, &http.Client{Timeout: issuerTimeout, Transport: transport})
 	response, err := client.Exchange(ctx, code, oauth2.VerifierOption(l.Verifier))
 	if refusal, ok := errors.AsType[*oauth2.RetrieveError](err); ok && refusal.Response.StatusCode < http.StatusInternalServerError {
-		e := eventstore.NewError(api.Unauthenticated, "The issuer refused the login: %.300q.", refusal.ErrorCode)
+		e := domain.NewError(api.Unauthenticated, "The issuer refused the login: %.300q.", refusal.ErrorCode)
 		e.Cause = err
 		return Identity{}, e
 	}
@@ -74,7 +74,7 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 	who.claims = slices.Compact(slices.Sorted(slices.Values(append(who.claims, g.oidcVerifier.keycloakRoles(ctx, response.AccessToken, token)...))))
 	who.expiresAt = g.databaseNow().Add(ssoSessionLifetime)
 	identity, err := g.snapshot.Load().identityOfSubject(who)
-	if e, ok := errors.AsType[*eventstore.Error](err); ok {
+	if e, ok := errors.AsType[*domain.Error](err); ok {
 		e.Message += " Claims have to be in the ID token, because the broker does not ask the issuer's UserInfo endpoint."
 	}
 	return identity, err
@@ -83,7 +83,7 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 // oauthConfig returns the broker's OAuth client configuration.
 func (g *Guard) oauthConfig(back string) (*oauth2.Config, error) {
 	if g.oidcVerifier == nil {
-		return nil, eventstore.NewError(eventstore.NotFound, "The broker has no single sign-on. To have it, start the broker with --oidc-issuer.")
+		return nil, domain.NewError(domain.NotFound, "The broker has no single sign-on. To have it, start the broker with --oidc-issuer.")
 	}
 	told, err := g.oidcVerifier.discover(g.oidcVerifier.URL)
 	if err != nil {

@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // watchedAccess is a connection, or a long request, that must end when its user loses the right to it.
@@ -71,7 +71,7 @@ func (g *Guard) watch(parent context.Context, check func() error) (ctx context.C
 func (g *Guard) checkAuthorized(id Identity, need Right, channel string) error {
 	err := g.Check(id, need, channel)
 	if errors.Is(err, errExpired) {
-		return eventstore.NewError(api.TokenExpired, "The token or session has expired: connect again with a new one.")
+		return domain.NewError(api.TokenExpired, "The token or session has expired: connect again with a new one.")
 	}
 	return err
 }

@@ -3,6 +3,7 @@ package access
 import (
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -34,7 +35,7 @@ const NameCause = Consume | Read
 // ForeignCause returns the error for a publisher who names a message as a cause without the right to consume or read
 // its channel. It does not reveal whether the message exists.
 func ForeignCause(id Identity) error {
-	e := eventstore.NewError(api.Forbidden, "names a message that is in no channel that the user %s may read or consume", id.User)
+	e := domain.NewError(api.Forbidden, "names a message that is in no channel that the user %s may read or consume", id.User)
 	e.Field = "causedBy"
 	return e
 }

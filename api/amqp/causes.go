@@ -8,7 +8,6 @@ import (
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
@@ -22,7 +21,7 @@ const (
 
 // extractLocalCauses removes the headers about causes, and returns the causes that belong to this log. A forwarder copies the
 // headers of a delivery from another log, whose causes then stay in the properties as foreign ones.
-func extractLocalCauses(p *codec.Properties, own eventstore.LogID) ([]eventstore.MessageID, error) {
+func extractLocalCauses(p *codec.Properties, own domain.LogID) ([]domain.MessageID, error) {
 	text, _ := p.Headers.Get(api.CauseLogHeader).(string)
 	named, err := domain.ParseLogID(text)
 	if err == nil && (p.Headers.Get(api.CausedByHeader) != nil || p.Headers.Get(messageIDHeader) != nil) {
@@ -37,7 +36,7 @@ func extractLocalCauses(p *codec.Properties, own eventstore.LogID) ([]eventstore
 }
 
 // extractCauseIDs removes the causes header and returns its ids. The header is a string, an integer, or an array of either.
-func extractCauseIDs(p *codec.Properties) ([]eventstore.MessageID, error) {
+func extractCauseIDs(p *codec.Properties) ([]domain.MessageID, error) {
 	value := p.Headers.Get(api.CausedByHeader)
 	if value == nil {
 		return nil, nil
@@ -69,7 +68,7 @@ func extractCauseIDs(p *codec.Properties) ([]eventstore.MessageID, error) {
 
 // addCauseHeaders adds headers with the ids of the messages that caused this one and, if the consumer opted in, with its own
 // id. Another header names their log.
-func (m *outgoingMessage) addCauseHeaders(log eventstore.LogID) {
+func (m *outgoingMessage) addCauseHeaders(log domain.LogID) {
 	if log != "" && (m.causedBy != nil || m.source.tracksCauses) {
 		m.addedHeaders = append(m.addedHeaders, codec.Field{Name: api.CauseLogHeader, Value: string(log)})
 	}
@@ -90,7 +89,7 @@ func (c *connection) causeAuthorizer() func(channel string) error {
 	}
 	return func(channel string) error {
 		err := guard.Check(user, access.NameCause, channel)
-		if !errors.Is(err, &eventstore.Error{Code: api.Forbidden}) {
+		if !errors.Is(err, &domain.Error{Code: api.Forbidden}) {
 			return err
 		}
 		if channel != "" && guard.Home(channel) == c.vhost && guard.Permits(user, rabbitmq.Read, c.queueAddress(c.queueName(channel))) {

@@ -10,7 +10,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestCauses(t *testing.T) {
@@ -86,7 +86,7 @@ func TestLimitedWorkerRepublishes(t *testing.T) {
 	u := administer(t, start(t))
 	u.apply(`{channels: {orders: {}, invoices: {}, errors: {}},
 users: {worker: {permissions: [{channels: invoices, rights: [consume]}, {channels: errors, rights: [publish]}]}}}`, client.ConfigurationOptions{})
-	send := func(channel, headers string, causes ...eventstore.MessageID) eventstore.MessageID {
+	send := func(channel, headers string, causes ...domain.MessageID) domain.MessageID {
 		result, err := u.Publish(t.Context(), channel, api.Message{Payload: []byte(`1`), Headers: []byte(headers), CausedBy: causes})
 		require.NoError(t, err)
 		return result.MessageID

@@ -10,7 +10,7 @@ import (
 	"leat/api"
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -28,7 +28,7 @@ type consumer struct {
 	onQuorumQueue     bool
 	prefetch          int           // prefetch limit
 	settleSignal      chan struct{} // signaled when the client settles messages
-	queueID           eventstore.ChannelID
+	queueID           domain.ChannelID
 	vhost             string          // virtual host recorded with the queue
 	onAutoDeleteQueue bool            // the queue is auto-delete
 	ctx               context.Context //nolint:containedctx // of the consumer, not of a call
@@ -123,7 +123,7 @@ func (c *consumer) prepareDeliveryLoop(m *codec.BasicConsume, found commands.Dec
 		opened, err = c.connection.server.Commands.Consume(ctx, request)
 		return err
 	})
-	if hasCode(err, eventstore.QueueInUse) {
+	if hasCode(err, domain.QueueInUse) {
 		err = newFault(accessRefused, "queue '%s' in vhost '%s' in exclusive use", m.Queue, c.connection.vhost)
 	}
 	if err != nil {
@@ -223,8 +223,8 @@ const (
 
 // endWithError ends a consumer whose queue is gone, whose user has lost the right to it, or that an operator has disconnected.
 func (c *consumer) endWithError(err error) {
-	if !hasCode(err, eventstore.ChannelNotFound) && !hasCode(err, api.Forbidden) && !hasCode(err, eventstore.ConsumerDisconnected) &&
-		!hasCode(err, eventstore.ShuttingDown) && !errors.Is(err, context.Canceled) {
+	if !hasCode(err, domain.ChannelNotFound) && !hasCode(err, api.Forbidden) && !hasCode(err, domain.ConsumerDisconnected) &&
+		!hasCode(err, domain.ShuttingDown) && !errors.Is(err, context.Canceled) {
 		c.connection.server.Logger.Error("an AMQP consumer failed", "client", c.connection.name, "queue", c.queueChannelName, "error", err)
 	}
 	ch := c.channel
@@ -232,7 +232,7 @@ func (c *consumer) endWithError(err error) {
 	delete(ch.consumers, c.tag)
 	// Keep the consumer open while it has unacked messages, because closing it would release them without counting the
 	// attempt.
-	holds := c.unackedCount > 0 && !hasCode(err, eventstore.ChannelNotFound)
+	holds := c.unackedCount > 0 && !hasCode(err, domain.ChannelNotFound)
 	if holds {
 		ch.cancelledConsumers = append(ch.cancelledConsumers, c)
 	}

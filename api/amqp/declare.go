@@ -8,7 +8,7 @@ import (
 	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -53,7 +53,7 @@ func (c *connection) createQueueOrExchange(ctx context.Context, actor string, d 
 	a.VHost = c.vhost
 	if t.Fallback.Name != "" {
 		fallback, err := c.server.Commands.Resolve(ctx, t.Fallback)
-		if err != nil && !hasCode(err, eventstore.ChannelNotFound) {
+		if err != nil && !hasCode(err, domain.ChannelNotFound) {
 			return made, false, err
 		}
 		a.Fallback = fallback.Name
@@ -65,9 +65,9 @@ func (c *connection) createQueueOrExchange(ctx context.Context, actor string, d 
 	case err == nil && changed[1].Created:
 		c.warnAboutArguments(d.channelName, rabbitmq.Warnings(d.Exchange, d.Arguments))
 		return channelToDeclared(changed[1].Channel), true, nil
-	case hasCode(err, eventstore.Busy) && c.server.Access.Refresh(ctx) == nil && c.server.Access.VHost(c.vhost).Revision != d.vhost.Revision:
+	case hasCode(err, domain.Busy) && c.server.Access.Refresh(ctx) == nil && c.server.Access.VHost(c.vhost).Revision != d.vhost.Revision:
 		return made, false, nil
-	case err != nil && !hasCode(err, eventstore.ChannelConflict):
+	case err != nil && !hasCode(err, domain.ChannelConflict):
 		return made, false, err
 	}
 	if now, err := c.resolve(ctx, d.Address); isFault(err, notFound) && now.Name == d.channelName && d.channelName == d.Qualified() {

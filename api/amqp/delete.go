@@ -8,7 +8,7 @@ import (
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -88,9 +88,9 @@ func (c *connection) translateDeleteError(err error, noun, name string) error {
 	switch {
 	case isFault(err, notFound):
 		return nil
-	case hasCode(err, eventstore.ChannelNotEmpty):
+	case hasCode(err, domain.ChannelNotEmpty):
 		return newFault(preconditionFailed, "%s '%s' in vhost '%s' not empty", noun, name, c.vhost)
-	case hasCode(err, eventstore.ChannelInUse):
+	case hasCode(err, domain.ChannelInUse):
 		return newFault(preconditionFailed, "%s '%s' in vhost '%s' in use", noun, name, c.vhost)
 	default:
 		return err
@@ -112,7 +112,7 @@ func (c *connection) deleteChannel(name string, only commands.Precondition) erro
 			return err
 		})
 	}
-	if err != nil && !hasCode(err, eventstore.ChannelNotFound) {
+	if err != nil && !hasCode(err, domain.ChannelNotFound) {
 		return err
 	}
 	c.untrackExclusiveQueue(name, only.ID)
@@ -133,7 +133,7 @@ func (c *connection) bindingSourcesOf(ctx context.Context, name string) (sources
 		}
 		if source, err := c.server.Commands.Declared(ctx, l.Source); err == nil {
 			sources = append(sources, source)
-		} else if !hasCode(err, eventstore.ChannelNotFound) {
+		} else if !hasCode(err, domain.ChannelNotFound) {
 			return nil, err
 		}
 	}
@@ -143,7 +143,7 @@ func (c *connection) bindingSourcesOf(ctx context.Context, name string) (sources
 // deleteUnlessUsed deletes a channel, but does not treat it as an error if the channel is still in use. It serves
 // automatic deletions.
 func (c *connection) deleteUnlessUsed(name string, only commands.Precondition) error {
-	if err := c.deleteChannel(name, only); !hasCode(err, eventstore.ChannelInUse) {
+	if err := c.deleteChannel(name, only); !hasCode(err, domain.ChannelInUse) {
 		return err
 	}
 	return nil
@@ -158,7 +158,7 @@ func (c *connection) autoDeleteExchange(found commands.Declared) error {
 }
 
 // autoDeleteQueue deletes an auto-delete queue that nobody uses any more.
-func (c *connection) autoDeleteQueue(name string, id eventstore.ChannelID) {
+func (c *connection) autoDeleteQueue(name string, id domain.ChannelID) {
 	if err := c.deleteUnlessUsed(name, commands.Precondition{ID: id, Unused: true}); err != nil {
 		c.server.Logger.Warn("delete an auto-delete queue: it will expire instead", "queue", name, "error", err)
 	}
@@ -171,8 +171,8 @@ func (c *consumer) awaitSlotOrCheckQueue() (bool, error) {
 		return true, nil
 	}
 	found, err := c.connection.server.Commands.Declared(c.ctx, c.queueChannelName)
-	if hasCode(err, eventstore.ChannelNotFound) || err == nil && found.ID != c.queueID {
-		return false, eventstore.NewError(eventstore.ChannelNotFound, "The queue %s was deleted.", c.queueChannelName)
+	if hasCode(err, domain.ChannelNotFound) || err == nil && found.ID != c.queueID {
+		return false, domain.NewError(domain.ChannelNotFound, "The queue %s was deleted.", c.queueChannelName)
 	}
 	return false, nil
 }
@@ -192,7 +192,7 @@ func (c *connection) deleteExclusiveQueues() {
 		if err == nil && parseAttributes(found.AMQP).Connection == c.id {
 			err = c.deleteChannel(name, commands.Precondition{ID: found.ID})
 		}
-		if err != nil && !hasCode(err, eventstore.ChannelNotFound) {
+		if err != nil && !hasCode(err, domain.ChannelNotFound) {
 			c.server.Logger.Warn("delete an exclusive queue: it will expire instead", "queue", name, "error", err)
 		}
 	}

@@ -6,7 +6,7 @@ import (
 
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func (c *consumer) toOutgoing(deliveries []commands.Delivery) []outgoingMessage {
@@ -25,8 +25,8 @@ func (c *consumer) toOutgoing(deliveries []commands.Delivery) []outgoingMessage 
 // outgoingMessage is a message on its way to a client.
 type outgoingMessage struct {
 	unackedDelivery
-	id                   eventstore.MessageID
-	causedBy             []eventstore.MessageID
+	id                   domain.MessageID
+	causedBy             []domain.MessageID
 	contentType          string
 	headers              json.RawMessage
 	priority             int

@@ -8,6 +8,7 @@ import (
 	"leat/api"
 	"leat/api/amqp/internal/codec"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Reply codes of the specification.
@@ -63,27 +64,27 @@ func (f *fault) endsConnection() bool {
 }
 
 // replyCodeByErrorCode has the reply codes for errors of Leat. All others are internal errors.
-var replyCodeByErrorCode = map[eventstore.Code]uint16{
-	eventstore.ChannelNotFound: notFound,
-	eventstore.LinkNotFound:    notFound,
-	eventstore.ShuttingDown:    connectionForced,
-	eventstore.ProducerRefused: accessRefused,
-	api.Forbidden:              accessRefused,
-	api.Unauthenticated:        accessRefused,
-	api.TokenExpired:           accessRefused,
-	api.TooManyAttempts:        accessRefused,
-	eventstore.InvalidField:    preconditionFailed,
-	eventstore.InvalidRequest:  preconditionFailed,
-	eventstore.PayloadTooLarge: preconditionFailed,
-	eventstore.HeadersTooLarge: preconditionFailed,
-	eventstore.KeyTooLong:      preconditionFailed,
-	eventstore.BatchTooLarge:   preconditionFailed,
-	eventstore.ChannelConflict: preconditionFailed,
-	eventstore.ChannelNotEmpty: preconditionFailed,
-	eventstore.ChannelInUse:    preconditionFailed,
-	eventstore.LinkConflict:    preconditionFailed,
-	eventstore.LinkCycle:       preconditionFailed,
-	eventstore.OrderLost:       preconditionFailed,
+var replyCodeByErrorCode = map[domain.Code]uint16{
+	domain.ChannelNotFound: notFound,
+	domain.LinkNotFound:    notFound,
+	domain.ShuttingDown:    connectionForced,
+	domain.ProducerRefused: accessRefused,
+	api.Forbidden:          accessRefused,
+	api.Unauthenticated:    accessRefused,
+	api.TokenExpired:       accessRefused,
+	api.TooManyAttempts:    accessRefused,
+	domain.InvalidField:    preconditionFailed,
+	domain.InvalidRequest:  preconditionFailed,
+	domain.PayloadTooLarge: preconditionFailed,
+	domain.HeadersTooLarge: preconditionFailed,
+	domain.KeyTooLong:      preconditionFailed,
+	domain.BatchTooLarge:   preconditionFailed,
+	domain.ChannelConflict: preconditionFailed,
+	domain.ChannelNotEmpty: preconditionFailed,
+	domain.ChannelInUse:    preconditionFailed,
+	domain.LinkConflict:    preconditionFailed,
+	domain.LinkCycle:       preconditionFailed,
+	domain.OrderLost:       preconditionFailed,
 }
 
 // faultOf converts an error to an AMQP error. known is false for internal errors, which the caller logs. The client
@@ -92,7 +93,7 @@ func faultOf(err error) (f *fault, known bool) {
 	if f, ok := errors.AsType[*fault](err); ok {
 		return f, true
 	}
-	if e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err)); ok && replyCodeByErrorCode[e.Code] != 0 {
+	if e, ok := errors.AsType[*domain.Error](eventstore.FromPg(err)); ok && replyCodeByErrorCode[e.Code] != 0 {
 		problem, _ := api.ProblemOf(e)
 		return &fault{code: replyCodeByErrorCode[e.Code], text: problem.Detail}, true
 	}
@@ -105,8 +106,8 @@ func faultOf(err error) (f *fault, known bool) {
 
 // isTemporary reports whether an error is transient.
 func isTemporary(err error) bool {
-	e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err))
-	return ok && (e.Code.Temporary() || e.Code == eventstore.DiskLow)
+	e, ok := errors.AsType[*domain.Error](eventstore.FromPg(err))
+	return ok && (e.Code.Temporary() || e.Code == domain.DiskLow)
 }
 
 // isFault tells whether err is a fault with one of the codes.
@@ -115,6 +116,6 @@ func isFault(err error, codes ...uint16) bool {
 	return ok && slices.Contains(codes, f.code)
 }
 
-func hasCode(err error, code eventstore.Code) bool {
-	return errors.Is(err, &eventstore.Error{Code: code})
+func hasCode(err error, code domain.Code) bool {
+	return errors.Is(err, &domain.Error{Code: code})
 }

@@ -11,7 +11,7 @@ import (
 	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -123,7 +123,7 @@ func (c *connection) relinkAlternateExchange(ctx context.Context, exchange comma
 	_, err := c.server.Commands.Change(ctx, c.actor, commands.DeclareLink{
 		SourceID: exchange.ID, Spec: spec.LinkSpec{Source: exchange.Name, Target: alternate, Match: spec.Match{Type: spec.MatchUnmatched}},
 	})
-	if hasCode(err, eventstore.ChannelNotFound) || hasCode(err, eventstore.LinkCycle) {
+	if hasCode(err, domain.ChannelNotFound) || hasCode(err, domain.LinkCycle) {
 		return nil
 	}
 	return err
@@ -132,7 +132,7 @@ func (c *connection) relinkAlternateExchange(ctx context.Context, exchange comma
 // binding is an AMQP binding, resolved to the parts of a link.
 type binding struct {
 	source      commands.Declared
-	target      eventstore.ChannelID
+	target      domain.ChannelID
 	spec        spec.LinkSpec
 	legacyMatch spec.Match // the link's match rule as earlier releases stored it, with plain JSON values
 }
@@ -228,7 +228,7 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 		}
 		for _, id := range ids {
 			err = c.retryWhileUnavailable(func(ctx context.Context) error { return c.server.Commands.DeleteLink(ctx, c.actor, id) })
-			if err != nil && !hasCode(err, eventstore.LinkNotFound) {
+			if err != nil && !hasCode(err, domain.LinkNotFound) {
 				return err
 			}
 		}
@@ -242,7 +242,7 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 
 // linkIDsOfBinding finds the Leat links that represent an AMQP binding, including those that earlier releases stored, perhaps
 // without the routing key.
-func (c *connection) linkIDsOfBinding(ctx context.Context, b binding) (ids []eventstore.LinkID, err error) {
+func (c *connection) linkIDsOfBinding(ctx context.Context, b binding) (ids []domain.LinkID, err error) {
 	filter := queries.LinksFilter{Source: b.spec.Source, Target: b.spec.Target, Limit: queries.MaxLimit}
 	earlier := b.legacyMatch
 	if b.source.Type == spec.Headers && !parseAttributes(b.source.AMQP).Keyed {
@@ -250,7 +250,7 @@ func (c *connection) linkIDsOfBinding(ctx context.Context, b binding) (ids []eve
 	}
 	for {
 		page, next, err := c.server.Queries.Links(ctx, filter)
-		if hasCode(err, eventstore.ChannelNotFound) {
+		if hasCode(err, domain.ChannelNotFound) {
 			return nil, nil
 		}
 		for _, l := range page {

@@ -15,6 +15,7 @@ import (
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // rabbitMQVersion is the RabbitMQ version that the broker advertises. Many clients also check the product name.
@@ -164,7 +165,7 @@ func (c *connection) logIn(ctx context.Context, mechanism, response string) erro
 	} else {
 		identity, err = c.server.Access.IdentifyConnection(ctx, c.conn, name, password)
 	}
-	if hasCode(err, eventstore.Overloaded) || errors.Is(err, context.Canceled) { // the password may be correct
+	if hasCode(err, domain.Overloaded) || errors.Is(err, context.Canceled) { // the password may be correct
 		return newFault(connectionForced, "too many logins are waiting to be verified; connect again")
 	}
 	if c.actor == "" { // set only once, because other goroutines read it later

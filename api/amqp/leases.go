@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // extendLeases extends the leases of unsettled messages and keeps exclusive queues alive. It also expires the cached exchanges,
@@ -20,7 +20,7 @@ func (c *connection) extendLeases() {
 	queues := maps.Clone(c.exclusiveQueues)
 	c.mu.Unlock()
 	for name, queue := range queues {
-		if err := c.keepExclusiveAlive(name, queue); err != nil && !isTemporary(err) && !hasCode(err, eventstore.ChannelNotFound) {
+		if err := c.keepExclusiveAlive(name, queue); err != nil && !isTemporary(err) && !hasCode(err, domain.ChannelNotFound) {
 			c.server.Logger.Warn("note that an AMQP client uses its queue", "queue", name, "error", err)
 		}
 	}
@@ -87,20 +87,20 @@ func (c *connection) retryWithNewLeases(ctx context.Context, settle func() error
 // good is no error, because AMQP has no response to a settlement.
 func (s *deliverySource) settleEvenIfExpired(ctx context.Context, list []settlement, settle func() error) error {
 	err := settle()
-	if hasCode(err, eventstore.LeaseLost) {
+	if hasCode(err, domain.LeaseLost) {
 		err = s.connection.retryWithNewLeases(ctx, settle, s.settleRequestOf(list))
 	}
-	if hasCode(err, eventstore.LeaseLost) {
+	if hasCode(err, domain.LeaseLost) {
 		return nil
 	}
 	return err
 }
 
-var errLeaseLost = eventstore.NewError(eventstore.LeaseLost, "The lease of a delivery has ended.")
+var errLeaseLost = domain.NewError(domain.LeaseLost, "The lease of a delivery has ended.")
 
 // lostLeaseAsError returns a settlement's error, or errLeaseLost if one of its leases had ended.
 func lostLeaseAsError(result commands.SettleResult, err error) error {
-	if slices.ContainsFunc(result.Failed, func(f commands.FailedReceipt) bool { return f.Code == eventstore.LeaseLost }) {
+	if slices.ContainsFunc(result.Failed, func(f commands.FailedReceipt) bool { return f.Code == domain.LeaseLost }) {
 		return errLeaseLost
 	}
 	return err

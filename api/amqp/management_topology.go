@@ -15,6 +15,7 @@ import (
 	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -118,11 +119,11 @@ func bindingArguments(b rabbitmq.Binding) (codec.Table, error) {
 // frame size.
 func argumentsFromJSON(text []byte) (codec.Table, error) {
 	if len(text) > maxFrameSize {
-		return nil, eventstore.NewError(eventstore.InvalidRequest, "The arguments have more than %d bytes.", maxFrameSize)
+		return nil, domain.NewError(domain.InvalidRequest, "The arguments have more than %d bytes.", maxFrameSize)
 	}
 	value, err := fromJSON(jsontext.NewDecoder(bytes.NewReader(text)))
 	if err != nil {
-		return nil, eventstore.NewError(eventstore.InvalidRequest, "The arguments are invalid: %v.", err)
+		return nil, domain.NewError(domain.InvalidRequest, "The arguments are invalid: %v.", err)
 	}
 	table, _ := value.(codec.Table)
 	return table, nil
@@ -135,9 +136,9 @@ func toManagementError(err error) error {
 	case err == nil || !known || isTemporary(err):
 		return err
 	case f.code == accessRefused:
-		return eventstore.NewError(api.Unauthenticated, "%s", f.text)
+		return domain.NewError(api.Unauthenticated, "%s", f.text)
 	case f.code == notFound:
-		return eventstore.NewError(eventstore.NotFound, "%s", f.text)
+		return domain.NewError(domain.NotFound, "%s", f.text)
 	}
-	return eventstore.NewError(eventstore.InvalidRequest, "%s", f.text)
+	return domain.NewError(domain.InvalidRequest, "%s", f.text)
 }

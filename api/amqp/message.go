@@ -16,7 +16,7 @@ import (
 	"leat/api"
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Leat headers that store AMQP properties.
@@ -60,7 +60,7 @@ const maxExpirationMillis = 315_360_000_000
 const defaultContentType = "application/octet-stream"
 
 // messageFromProperties builds a message from AMQP properties. keys are its CC and BCC routing keys.
-func messageFromProperties(p *codec.Properties, keys []string, log eventstore.LogID) (m commands.Message, err error) {
+func messageFromProperties(p *codec.Properties, keys []string, log domain.LogID) (m commands.Message, err error) {
 	m.Priority = int(p.Priority)
 	if p.Expiration != "" {
 		ms, err := strconv.ParseInt(p.Expiration, 10, 64)

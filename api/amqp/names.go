@@ -8,7 +8,7 @@ import (
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -30,7 +30,7 @@ func (c *connection) exchangeAddress(name string) rabbitmq.Address {
 func (c *connection) resolve(ctx context.Context, at rabbitmq.Address) (found commands.Declared, err error) {
 	found, err = c.server.Commands.Resolve(ctx, at)
 	vhost := parseAttributes(found.AMQP).VHost
-	if hasCode(err, eventstore.ChannelNotFound) {
+	if hasCode(err, domain.ChannelNotFound) {
 		vhost = c.vhost
 		err = newFault(notFound, "no %s", at)
 	} else if err != nil {

@@ -12,7 +12,7 @@ import (
 	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -69,7 +69,7 @@ func (c *connection) authorizeBindingEnd(op rabbitmq.Operation, end commands.Dec
 // checkVHostAccess checks that the user has access to the virtual host.
 func (c *connection) checkVHostAccess() error {
 	if user := c.currentIdentity(); c.server.Access.Excluded(user, c.vhost) {
-		c.recordDenial(&codec.ConnectionOpen{}, &eventstore.Error{Code: api.Forbidden})
+		c.recordDenial(&codec.ConnectionOpen{}, &domain.Error{Code: api.Forbidden})
 		return newFault(notAllowed, "access to vhost '%s' refused for user '%s'", c.vhost, user.User)
 	}
 	return nil

@@ -9,7 +9,7 @@ import (
 
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -215,7 +215,7 @@ func (c *connection) tryStoreMessages(ctx context.Context, t publishTarget, grou
 	}
 	request.Partial = true
 	result, err := c.server.Commands.Publish(ctx, request)
-	if hasCode(err, eventstore.ChannelNotFound) {
+	if hasCode(err, domain.ChannelNotFound) {
 		return c.handleMissingTarget(ctx, t, left)
 	}
 	if err != nil {
@@ -228,7 +228,7 @@ func (c *connection) tryStoreMessages(ctx context.Context, t publishTarget, grou
 		case outcome.Err == nil:
 			p.done = true
 			p.unrouted = t.exchange != "" && len(outcome.RoutedTo) == 0
-		case outcome.Err.Code == eventstore.QueueFull:
+		case outcome.Err.Code == domain.QueueFull:
 			p.done = true
 			p.queueFull = true
 		case isTemporary(outcome.Err):
@@ -246,7 +246,7 @@ func (c *connection) tryStoreMessages(ctx context.Context, t publishTarget, grou
 // handleUnknownOutcome handles messages whose outcome is unknown because the database did not respond. In confirm mode the
 // client is told and decides. Otherwise the publish is retried, since a duplicate is better than a loss.
 func (c *connection) handleUnknownOutcome(err error, left []*incomingMessage) error {
-	if e, ok := errors.AsType[*eventstore.Error](err); !ok || !e.Uncertain {
+	if e, ok := errors.AsType[*domain.Error](err); !ok || !e.Uncertain {
 		return err
 	}
 	open := false
@@ -270,10 +270,10 @@ func (c *connection) handleMissingTarget(ctx context.Context, t publishTarget, l
 		if _, err := c.targetChannelName(ctx, t); err != nil {
 			return err
 		}
-		return eventstore.NewError(eventstore.Busy, "The exchange %s was declared again a moment ago.", t.exchange)
+		return domain.NewError(domain.Busy, "The exchange %s was declared again a moment ago.", t.exchange)
 	}
 	if c.uncacheTarget(publishTarget{queue: t.queue}) {
-		return eventstore.NewError(eventstore.Busy, "The queue %s may have been declared again as another channel.", t.queue)
+		return domain.NewError(domain.Busy, "The queue %s may have been declared again as another channel.", t.queue)
 	}
 	for _, p := range left {
 		p.done = true

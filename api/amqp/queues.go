@@ -10,7 +10,7 @@ import (
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -36,7 +36,7 @@ func (ch *channel) findQueue(ctx context.Context, name string) (found commands.D
 		// and the queue stays locked.
 		if err := c.deleteChannel(found.Name, commands.Precondition{ID: found.ID, Idle: true}); err == nil {
 			return ch.findQueue(ctx, name)
-		} else if !hasCode(err, eventstore.ChannelInUse) {
+		} else if !hasCode(err, domain.ChannelInUse) {
 			return found, err
 		}
 	}
@@ -62,7 +62,7 @@ func (c *connection) trackIfOwnExclusive(queue commands.Declared) bool {
 
 // exclusiveQueue is a queue that ends with its connection.
 type exclusiveQueue struct {
-	id        eventstore.ChannelID
+	id        domain.ChannelID
 	arguments map[string]any
 }
 
@@ -75,13 +75,13 @@ func (c *connection) keepExclusiveAlive(channel string, queue exclusiveQueue) er
 		return c.server.Commands.Touch(c.workCtx, channel, 0)
 	}
 	_, err := c.server.Commands.Declared(c.workCtx, channel)
-	if hasCode(err, eventstore.ChannelNotFound) {
+	if hasCode(err, domain.ChannelNotFound) {
 		c.untrackExclusiveQueue(channel, queue.id)
 	}
 	return err
 }
 
-func (c *connection) untrackExclusiveQueue(channel string, id eventstore.ChannelID) {
+func (c *connection) untrackExclusiveQueue(channel string, id domain.ChannelID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.exclusiveQueues[channel].id == id {
@@ -114,7 +114,7 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 			err = c.server.Commands.Touch(ctx, found.Name, 0)
 		}
 		switch {
-		case err != nil && !isFault(err, notFound) && !hasCode(err, eventstore.ChannelNotFound):
+		case err != nil && !isFault(err, notFound) && !hasCode(err, domain.ChannelNotFound):
 		case m.Passive:
 			found, err = ch.findQueue(ctx, name)
 		default:
@@ -127,7 +127,7 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 			return err
 		}
 		consumers, err := c.server.Commands.Consumers(ctx, found.Name)
-		if hasCode(err, eventstore.ChannelNotFound) {
+		if hasCode(err, domain.ChannelNotFound) {
 			return nil // the queue was declared, but a very short x-expires has already deleted it
 		}
 		resp.ConsumerCount = uint32(consumers)

@@ -12,7 +12,7 @@ import (
 	"leat/api/access"
 	"leat/api/internal/budget"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -22,11 +22,11 @@ type Config struct {
 	Queries  *queries.Queries
 	Access   *access.Guard
 	Streams  api.Streams
-	Logger   *slog.Logger     // default: slog.Default()
-	Budget   *budget.Pool     // memory for messages not stored yet; default: a private pool
-	ID       string           // the broker's id in leat.brokers
-	LogID    eventstore.LogID // the log that message IDs and offsets belong to; default: unknown
-	Version  string           // the broker's version
+	Logger   *slog.Logger // default: slog.Default()
+	Budget   *budget.Pool // memory for messages not stored yet; default: a private pool
+	ID       string       // the broker's id in leat.brokers
+	LogID    domain.LogID // the log that message IDs and offsets belong to; default: unknown
+	Version  string       // the broker's version
 	// Readiness backs the health checks of the management API. Default: no checks.
 	Readiness interface {
 		Ready(ctx context.Context) []api.Check

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // settlementKind is the kind of a settlement: ack, requeue or reject.
@@ -33,8 +33,8 @@ func (k settlementKind) orRejected(requeue bool) settlementKind {
 // unackedDelivery is a message that the client has not settled yet.
 type unackedDelivery struct {
 	source  *deliverySource
-	receipt eventstore.Receipt
-	offset  eventstore.Offset // only for stream messages
+	receipt domain.Receipt
+	offset  domain.Offset // only for stream messages
 }
 
 // settlement is a settlement of a delivery.
@@ -257,7 +257,7 @@ func (s *deliverySource) storeByKind(all []settlement) {
 			err := retry(func(ctx context.Context) error {
 				return s.settleEvenIfExpired(ctx, list[:n], func() error { return s.storeSettlements(ctx, how, list[:n]) })
 			})
-			if err != nil && !hasCode(err, eventstore.ChannelNotFound) { // if the queue was deleted, there is nothing left to settle
+			if err != nil && !hasCode(err, domain.ChannelNotFound) { // if the queue was deleted, there is nothing left to settle
 				s.connection.server.Logger.Warn("settle deliveries of an AMQP client: they are delivered again when their lease ends",
 					"queue", s.queueChannelName, "messages", n, "error", err)
 			}
@@ -315,7 +315,7 @@ type queueHandle struct{ *commands.Consumer }
 
 func (h queueHandle) settle(ctx context.Context, how settlementKind, list []settlement) error {
 	if how == acked {
-		receipts := make([]eventstore.Receipt, len(list))
+		receipts := make([]domain.Receipt, len(list))
 		for i, s := range list {
 			receipts[i] = s.receipt
 		}

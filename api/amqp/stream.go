@@ -9,7 +9,7 @@ import (
 	"leat/api"
 	"leat/api/amqp/internal/codec"
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 )
 
@@ -24,7 +24,7 @@ func (c *consumer) subscribeToStream(m *codec.BasicConsume, window int) (run fun
 	case m.NoAck:
 		return nil, newFault(notImplemented, "automatic acknowledgement not supported by stream %s", at)
 	}
-	s := &streamHandle{connection: c.connection, request: eventstore.SubscribeRequest{
+	s := &streamHandle{connection: c.connection, request: domain.SubscribeRequest{
 		Stream: c.queueChannelName, Start: start, Window: window, Actor: c.connection.actor,
 	}}
 	if err := s.openFirstSubscription(); err != nil {
@@ -61,8 +61,8 @@ func (c *consumer) subscribeToStream(m *codec.BasicConsume, window int) (run fun
 }
 
 // originChannelsOf returns the channels to which routed copies were originally published.
-func (c *consumer) originChannelsOf(messages []*eventstore.StreamMessage) (sources map[eventstore.MessageID]string, err error) {
-	var origins []eventstore.MessageID
+func (c *consumer) originChannelsOf(messages []*domain.StreamMessage) (sources map[domain.MessageID]string, err error) {
+	var origins []domain.MessageID
 	for _, m := range messages {
 		if m.OriginMessageID != m.MessageID {
 			origins = append(origins, m.OriginMessageID)
@@ -81,35 +81,35 @@ func (c *consumer) originChannelsOf(messages []*eventstore.StreamMessage) (sourc
 const newestOffsetSentinel = -1
 
 // parseStreamOffset reads x-stream-offset.
-func parseStreamOffset(value any) (eventstore.Start, error) {
+func parseStreamOffset(value any) (domain.Start, error) {
 	if offset, ok := integerOf(value); ok && offset >= 0 {
-		return eventstore.Start{Kind: eventstore.StartOffset, Offset: eventstore.Offset(offset)}, nil
+		return domain.Start{Kind: domain.StartOffset, Offset: domain.Offset(offset)}, nil
 	}
 	switch v := value.(type) {
 	case nil:
-		return eventstore.Start{}, nil
+		return domain.Start{}, nil
 	case codec.Timestamp:
-		return eventstore.Start{Kind: eventstore.StartTime, Time: time.Unix(int64(v), 0)}, nil
+		return domain.Start{Kind: domain.StartTime, Time: time.Unix(int64(v), 0)}, nil
 	case string:
 		switch v {
 		case "first":
-			return eventstore.Start{Kind: eventstore.StartEarliest}, nil
+			return domain.Start{Kind: domain.StartEarliest}, nil
 		case "last": // RabbitMQ starts at the last chunk, which in Leat is one message
-			return eventstore.Start{Kind: eventstore.StartOffset, Offset: newestOffsetSentinel}, nil
+			return domain.Start{Kind: domain.StartOffset, Offset: newestOffsetSentinel}, nil
 		case "next":
-			return eventstore.Start{}, nil
+			return domain.Start{}, nil
 		}
 		if age, ok := rabbitmq.ParseAge(v); ok {
-			return eventstore.Start{Kind: eventstore.StartTime, Time: time.Now().Add(-age)}, nil
+			return domain.Start{Kind: domain.StartTime, Time: time.Now().Add(-age)}, nil
 		}
 	}
-	return eventstore.Start{}, newFault(preconditionFailed, "x-stream-offset must be first, last, next, an offset, a timestamp, or an age such as 10m")
+	return domain.Start{}, newFault(preconditionFailed, "x-stream-offset must be first, last, next, an offset, a timestamp, or an age such as 10m")
 }
 
 // streamHandle is a subscription to a stream.
 type streamHandle struct {
 	connection *connection
-	request    eventstore.SubscribeRequest // kept for resubscribing; its Start advances with each delivery
+	request    domain.SubscribeRequest // kept for resubscribing; its Start advances with each delivery
 
 	mu           sync.Mutex
 	subscription api.Subscription
@@ -119,10 +119,10 @@ type streamHandle struct {
 // openFirstSubscription opens the first subscription. As in RabbitMQ, an offset out of range is clamped to the stream.
 func (h *streamHandle) openFirstSubscription() error {
 	wanted := h.request.Start
-	if wanted.Kind != eventstore.StartOffset {
+	if wanted.Kind != domain.StartOffset {
 		return h.subscribe()
 	}
-	h.request.Start = eventstore.Start{}
+	h.request.Start = domain.Start{}
 	if err := h.subscribe(); err != nil {
 		return err
 	}
@@ -133,7 +133,7 @@ func (h *streamHandle) openFirstSubscription() error {
 	}
 	h.request.Start.Offset = min(wanted.Offset, bounds.End)
 	if wanted.Offset <= bounds.First {
-		h.request.Start = eventstore.Start{Kind: eventstore.StartEarliest}
+		h.request.Start = domain.Start{Kind: domain.StartEarliest}
 	}
 	return h.subscribe()
 }
@@ -155,17 +155,17 @@ func (h *streamHandle) subscribe() error {
 	})
 }
 
-func (h *streamHandle) setResumePosition(at eventstore.StreamPosition) {
-	h.request.Start = eventstore.Start{Kind: eventstore.StartOffset, Epoch: at.Epoch, Offset: at.Offset}
+func (h *streamHandle) setResumePosition(at domain.StreamPosition) {
+	h.request.Start = domain.Start{Kind: domain.StartOffset, Epoch: at.Epoch, Offset: at.Offset}
 }
 
 // next returns the next batch. It resubscribes if a restore has started a new epoch (generation of the stream's
 // offsets) but kept all delivered messages. AMQP has no epochs, so the client could not do that safely itself.
-func (h *streamHandle) next(ctx context.Context) (eventstore.StreamBatch, error) {
+func (h *streamHandle) next(ctx context.Context) (domain.StreamBatch, error) {
 	batch, err := h.subscription.Next(ctx, idleWaitTimeout)
 	if isTemporary(err) {
 		h.subscription.Close()
-		return eventstore.StreamBatch{}, h.subscribe()
+		return domain.StreamBatch{}, h.subscribe()
 	}
 	h.setResumePosition(batch.Next)
 	return batch, err
@@ -177,7 +177,7 @@ func (h *streamHandle) holds(unackedDelivery) bool { return true }
 func (h *streamHandle) releasePrefetchSlot(d unackedDelivery) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	_ = h.subscription.Ack(eventstore.Lease{}, d.offset) // the ack only grants flow-control credit, which a closed subscription does not need
+	_ = h.subscription.Ack(domain.Lease{}, d.offset) // the ack only grants flow-control credit, which a closed subscription does not need
 }
 
 func (h *streamHandle) close() {

@@ -10,7 +10,7 @@ import (
 
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // beginTransaction starts an AMQP transaction. It takes mu, because the periodic lease extension reads the
@@ -31,9 +31,9 @@ func (ch *channel) commit() error {
 	defer ch.releaseMemory()
 	u := atomicBatch{publishGroups: c.groupTxPublishes(done.publishes), acks: c.ackRequestsOf(done.settlements), recordAckAsCause: allAcksTrackCauses(done.settlements)}
 	switch err := c.retryWhileUnavailable(func(ctx context.Context) error { return c.commitEvenIfExpired(ctx, &u) }); {
-	case hasCode(err, eventstore.QueueFull):
+	case hasCode(err, domain.QueueFull):
 		return newFault(preconditionFailed, "transaction rolled back: a full queue has refused a message")
-	case hasCode(err, eventstore.LeaseLost), hasCode(err, eventstore.AlreadySettled):
+	case hasCode(err, domain.LeaseLost), hasCode(err, domain.AlreadySettled):
 		return newFault(preconditionFailed, "transaction rolled back: an acknowledged delivery no longer belongs to this channel")
 	case err != nil:
 		return err
@@ -142,7 +142,7 @@ func (c *connection) groupTxPublishes(published []*incomingMessage) (parts []*tx
 
 // isQueueAck reports whether this is the ack of a queue's message. The ack of a stream's message only grants
 // flow-control credit.
-func (s settlement) isQueueAck() bool { return s.kind == acked && s.receipt != eventstore.Receipt{} }
+func (s settlement) isQueueAck() bool { return s.kind == acked && s.receipt != domain.Receipt{} }
 
 func (c *connection) ackRequestsOf(list []txSettlement) (acks []commands.SettleRequest) {
 	by := map[*deliverySource][]settlement{}
@@ -163,7 +163,7 @@ func (c *connection) ackRequestsOf(list []txSettlement) (acks []commands.SettleR
 func (c *connection) commitEvenIfExpired(ctx context.Context, u *atomicBatch) error {
 	commit := func() error { return c.commitAtomicBatch(ctx, u) }
 	err := commit()
-	if hasCode(err, eventstore.LeaseLost) {
+	if hasCode(err, domain.LeaseLost) {
 		return c.retryWithNewLeases(ctx, commit, u.acks...)
 	}
 	return err
@@ -219,8 +219,8 @@ func (c *connection) publishRequestsOf(ctx context.Context, parts []*txPublishGr
 // deletedChannelIndex reports whether err means that a channel used by a transaction was deleted or redeclared. It also returns
 // the index of the affected entry, parsed from the error's field path. list names the request's array in that path.
 func deletedChannelIndex(err error, list string) (i int, gone bool) {
-	e, ok := errors.AsType[*eventstore.Error](err)
-	if !ok || e.Code != eventstore.ChannelNotFound && e.Code != eventstore.ReceiptUnknown {
+	e, ok := errors.AsType[*domain.Error](err)
+	if !ok || e.Code != domain.ChannelNotFound && e.Code != domain.ReceiptUnknown {
 		return 0, false
 	}
 	n, _ := fmt.Sscanf(e.Field, list+"[%d]", &i)

@@ -12,14 +12,14 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestPublishAsyncCopiesItsMessage(t *testing.T) {
 	t.Parallel()
 	newMessage := func() api.Message {
 		return api.Message{
-			Payload: []byte("1"), PayloadBase64: []byte("2"), Headers: []byte(`{"n":3}`), CausedBy: []eventstore.MessageID{4},
+			Payload: []byte("1"), PayloadBase64: []byte("2"), Headers: []byte(`{"n":3}`), CausedBy: []domain.MessageID{4},
 			DeliverAt: new(time.Unix(5, 0).UTC()), ExpiresAt: new(time.Unix(6, 0).UTC()), ExpectedVersion: new(int64(7)),
 		}
 	}

@@ -11,35 +11,35 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/fuzztest"
 )
 
 // The fast parser in decodeMessages reads the frames that the server writes, with the same result as encoding/json.
 func TestDecodeMessages(t *testing.T) {
 	t.Parallel()
-	var messages []*eventstore.StreamMessage
+	var messages []*domain.StreamMessage
 	for i, payload := range []string{
 		`1`, `-1.5e7`, `"text"`, `"a \"quoted\\\" one\\"`, `{}`, `[]`, `{"a":[1,{"b":"]}\\"}],"c":null}`, `true`, "not JSON", "", `{"ü":"\u00e9"}`, ` 1 `,
 		"\x00\xff binary", strings.Repeat("\xfe", 1000),
 	} {
-		messages = append(messages, &eventstore.StreamMessage{
-			Offset: eventstore.Offset(i), MessageID: 7, OriginMessageID: 5, RoutingKey: []string{"", "eu.fr", `a"b`, "ü"}[i%4],
+		messages = append(messages, &domain.StreamMessage{
+			Offset: domain.Offset(i), MessageID: 7, OriginMessageID: 5, RoutingKey: []string{"", "eu.fr", `a"b`, "ü"}[i%4],
 			Payload: []byte(payload), ContentType: []string{api.ContentJSON, "text/plain"}[i/9%2],
 			Headers: []byte([]string{``, `{"a":"b, c"}`}[i%2]), PublishedAt: time.Now(),
 		})
 	}
 	for n, m := range messages {
-		for _, leases := range [][]eventstore.Lease{nil, {{Partition: 3, Generation: 90211}}} {
+		for _, leases := range [][]domain.Lease{nil, {{Partition: 3, Generation: 90211}}} {
 			one := api.AppendMessagesFrame(nil, messages[n:n+1], leases, 20)
 			requireSame(t, one)
 			require.Equal(t, m.RoutingKey != `a"b`, client.ReadsByHand(one), "%s", one)
 		}
 	}
 	for n := range len(messages) + 1 {
-		requireSame(t, api.AppendMessagesFrame(nil, messages[:n], nil, eventstore.Offset(n)))
+		requireSame(t, api.AppendMessagesFrame(nil, messages[:n], nil, domain.Offset(n)))
 	}
-	frame := string(api.AppendMessagesFrame(nil, messages, slices.Repeat([]eventstore.Lease{{Partition: 3, Generation: 90211}}, len(messages)), 20))
+	frame := string(api.AppendMessagesFrame(nil, messages, slices.Repeat([]domain.Lease{{Partition: 3, Generation: 90211}}, len(messages)), 20))
 	for n := range len(frame) {
 		requireSame(t, []byte(frame[:n]))
 	}
@@ -52,8 +52,8 @@ func TestDecodeMessages(t *testing.T) {
 // The fast parser reads the usual pages of a key. All pages, whole or cut off, have the same result as with encoding/json.
 func TestDecodeKeyPage(t *testing.T) {
 	t.Parallel()
-	message := func(key, payload, contentType string, causes ...eventstore.MessageID) api.StreamMessage {
-		return api.StreamMessageOf(&eventstore.StreamMessage{
+	message := func(key, payload, contentType string, causes ...domain.MessageID) api.StreamMessage {
+		return api.StreamMessageOf(&domain.StreamMessage{
 			Offset: 3, MessageID: 7, OriginMessageID: 5, Version: 2, RoutingKey: key, Payload: []byte(payload), ContentType: contentType,
 			PublishedAt: time.Now(), CausedBy: causes,
 		})
@@ -115,10 +115,10 @@ func FuzzDecodeMessages(f *testing.F) {
 }
 
 func BenchmarkDecodeMessages(b *testing.B) {
-	var messages []*eventstore.StreamMessage
+	var messages []*domain.StreamMessage
 	for i := range 100 {
-		messages = append(messages, &eventstore.StreamMessage{
-			Offset: eventstore.Offset(i), MessageID: 7, OriginMessageID: 7, RoutingKey: "key-0", Payload: []byte(`"` + strings.Repeat("x", 254) + `"`),
+		messages = append(messages, &domain.StreamMessage{
+			Offset: domain.Offset(i), MessageID: 7, OriginMessageID: 7, RoutingKey: "key-0", Payload: []byte(`"` + strings.Repeat("x", 254) + `"`),
 			ContentType: api.ContentJSON, PublishedAt: time.Now(),
 		})
 	}

@@ -17,7 +17,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // publishServer stores messages in memory, and behaves as the test requires.
@@ -43,7 +43,7 @@ func newPublishServer(t *testing.T, before func(w http.ResponseWriter, request i
 		}
 		result := api.PublishResult{Messages: make([]api.Published, len(body.Messages))}
 		for i := range result.Messages {
-			result.Messages[i].MessageID = eventstore.MessageID(s.messages.Add(1))
+			result.Messages[i].MessageID = domain.MessageID(s.messages.Add(1))
 		}
 		writeJSON(w, http.StatusCreated, result)
 	}))
@@ -159,8 +159,8 @@ func TestPublisherRetries(t *testing.T) {
 		}
 		return true
 	}
-	busy := api.NewProblem(eventstore.Busy, "busy")
-	uncertain := api.NewProblem(eventstore.DatabaseUnavailable, "the connection was lost")
+	busy := api.NewProblem(domain.Busy, "busy")
+	uncertain := api.NewProblem(domain.DatabaseUnavailable, "the connection was lost")
 	uncertain.Uncertain = true
 	for name, test := range map[string]struct {
 		fail     func(w http.ResponseWriter) bool
@@ -169,15 +169,15 @@ func TestPublisherRetries(t *testing.T) {
 	}{
 		"busy":                         {func(w http.ResponseWriter) bool { return refuse(w, busy) }, "", 2},
 		"too many":                     {func(w http.ResponseWriter) bool { return refuse(w, &api.Problem{Status: 429}) }, "", 2},
-		"nothing was stored":           {func(w http.ResponseWriter) bool { return refuse(w, api.NewProblem(eventstore.DatabaseUnavailable, "")) }, "", 2},
+		"nothing was stored":           {func(w http.ResponseWriter) bool { return refuse(w, api.NewProblem(domain.DatabaseUnavailable, "")) }, "", 2},
 		"uncertain":                    {func(w http.ResponseWriter) bool { return refuse(w, uncertain) }, "", 1},
 		"uncertain, with dedupId":      {func(w http.ResponseWriter) bool { return refuse(w, uncertain) }, "d", 2},
 		"cut":                          {cut, "", 1},
 		"cut, with dedupId":            {cut, "d", 2},
 		"bad gateway":                  {func(w http.ResponseWriter) bool { http.Error(w, "", http.StatusBadGateway); return true }, "", 1},
 		"bad gateway, with dedupId":    {func(w http.ResponseWriter) bool { http.Error(w, "", http.StatusBadGateway); return true }, "d", 2},
-		"failure, even with dedupId":   {func(w http.ResponseWriter) bool { return refuse(w, api.NewProblem(eventstore.Internal, "")) }, "d", 1},
-		"no channel, with a dedupId":   {func(w http.ResponseWriter) bool { return refuse(w, api.NewProblem(eventstore.ChannelNotFound, "")) }, "d", 1},
+		"failure, even with dedupId":   {func(w http.ResponseWriter) bool { return refuse(w, api.NewProblem(domain.Internal, "")) }, "d", 1},
+		"no channel, with a dedupId":   {func(w http.ResponseWriter) bool { return refuse(w, api.NewProblem(domain.ChannelNotFound, "")) }, "d", 1},
 		"unavailable somewhere before": {func(w http.ResponseWriter) bool { http.Error(w, "", http.StatusServiceUnavailable); return true }, "", 1},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -241,7 +241,7 @@ func TestPublisherContext(t *testing.T) {
 func TestPublishAll(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	busy := api.NewProblem(eventstore.Busy, "later")
+	busy := api.NewProblem(domain.Busy, "later")
 	var messages []api.Message
 	server := newPublishServer(t, func(w http.ResponseWriter, request int64, body api.PublishRequest) bool {
 		if len(body.Messages) != len(messages) {
@@ -259,7 +259,7 @@ func TestPublishAll(t *testing.T) {
 	require.ErrorContains(t, err, "message 1: invalid_field")
 
 	var lost atomic.Bool
-	uncertain := api.NewProblem(eventstore.DatabaseUnavailable, "away")
+	uncertain := api.NewProblem(domain.DatabaseUnavailable, "away")
 	uncertain.Uncertain = true
 	server = newPublishServer(t, func(w http.ResponseWriter, _ int64, _ api.PublishRequest) bool {
 		return !lost.Swap(true) && refuse(w, uncertain)

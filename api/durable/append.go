@@ -8,6 +8,7 @@ import (
 	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -30,7 +31,7 @@ func (s *Server) append(w http.ResponseWriter, r *Request) error {
 		case given == "":
 			return invalidFieldError("Content-Type", "is missing: the stream has %s", state.ContentType)
 		case !sameMediaType(given, state.ContentType):
-			return eventstore.NewError(eventstore.ChannelConflict, "The stream has the content type %s, not %s.", state.ContentType, given)
+			return domain.NewError(domain.ChannelConflict, "The stream has the content type %s, not %s.", state.ContentType, given)
 		}
 	}
 	if request.Messages, err = messagesOf(r, state.ContentType); err != nil {
@@ -50,7 +51,7 @@ func (s *Server) publish(w http.ResponseWriter, r *Request, state *queries.Durab
 	result, err := s.config.Commands.Publish(r.Context(), commands.PublishRequest{
 		Channel: r.Name, Actor: r.Actor, Messages: messages, MaxPayload: maxPayloadBytes,
 	})
-	if hasCode(err, eventstore.StreamIsClosed) {
+	if hasCode(err, domain.StreamIsClosed) {
 		if state, failed := s.config.Queries.DurableStream(r.Context(), r.Name); failed == nil {
 			s.setOffsetHeaders(w.Header(), &state, state.End, true)
 		}
@@ -69,12 +70,12 @@ func (s *Server) appendInOwnTransaction(w http.ResponseWriter, r *Request, state
 	done, err := s.config.Commands.AppendDurable(r.Context(), request)
 	header := w.Header()
 	switch {
-	case hasCode(err, eventstore.ProducerRefused) && done.Epoch > request.Epoch:
+	case hasCode(err, domain.ProducerRefused) && done.Epoch > request.Epoch:
 		header.Set(headerProducerEpoch, strconv.FormatInt(done.Epoch, 10))
-	case hasCode(err, eventstore.SequenceConflict) && request.Producer != "" && request.Seq != done.Seq+1:
+	case hasCode(err, domain.SequenceConflict) && request.Producer != "" && request.Seq != done.Seq+1:
 		header.Set(headerExpectedSeq, strconv.FormatInt(done.Seq+1, 10))
 		header.Set(headerReceivedSeq, strconv.FormatInt(request.Seq, 10))
-	case hasCode(err, eventstore.StreamIsClosed):
+	case hasCode(err, domain.StreamIsClosed):
 		s.setOffsetHeaders(header, state, done.End, true)
 	}
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"net/http"
 
 	"leat/api/internal/chunked"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 	"leat/queries"
 )
@@ -29,29 +29,29 @@ type catchUp struct {
 	stream string
 	isJSON bool
 
-	epoch       eventstore.Position
-	first, next eventstore.Offset // the response has the messages from first, up to but not including next
-	end         eventstore.Offset // of the stream, when the read began
-	erased      int               // number of erased messages
-	size        int               // of all parts, in bytes
+	epoch       domain.Position
+	first, next domain.Offset // the response has the messages from first, up to but not including next
+	end         domain.Offset // of the stream, when the read began
+	erased      int           // number of erased messages
+	size        int           // of all parts, in bytes
 	parts       []part
 	kept        *readbudget.Hold // memory of the parts that have a body
 }
 
 // part is a range of the messages of a response.
 type part struct {
-	first, next eventstore.Offset
+	first, next domain.Offset
 	size        int
 	body        []byte // nil if it was not kept
 }
 
 // read reads the stream from start, until the response is full.
-func (c *catchUp) read(ctx context.Context, start eventstore.Start) error {
-	var last eventstore.Offset
+func (c *catchUp) read(ctx context.Context, start domain.Start) error {
+	var last domain.Offset
 	err := c.inTurn(ctx, func(ctx context.Context, memory *readbudget.Hold) error {
 		page, err := c.server.config.Queries.StreamMessages(ctx, c.stream, queries.StreamFilter{Start: start, Limit: queries.MaxLimit})
 		c.epoch = page.Epoch
-		c.first = page.Next - eventstore.Offset(len(page.Messages))
+		c.first = page.Next - domain.Offset(len(page.Messages))
 		c.next = c.first
 		c.end = page.End
 		last = min(c.end, c.first+maxMessages)
@@ -79,7 +79,7 @@ func (c *catchUp) inTurn(ctx context.Context, use func(context.Context, *readbud
 }
 
 // addParts adds the messages of a page until the response is full.
-func (c *catchUp) addParts(messages []*eventstore.StreamMessage, memory *readbudget.Hold) {
+func (c *catchUp) addParts(messages []*domain.StreamMessage, memory *readbudget.Hold) {
 	before := c.size
 	for len(messages) > 0 && c.size < maxResponseBytes {
 		messages = c.addPart(messages)
@@ -88,18 +88,18 @@ func (c *catchUp) addParts(messages []*eventstore.StreamMessage, memory *readbud
 }
 
 // readPage returns at least one of the messages from first, up to but not including next.
-func (c *catchUp) readPage(ctx context.Context, first, next eventstore.Offset) ([]*eventstore.StreamMessage, error) {
+func (c *catchUp) readPage(ctx context.Context, first, next domain.Offset) ([]*domain.StreamMessage, error) {
 	page, err := c.server.config.Queries.StreamMessages(ctx, c.stream, queries.StreamFilter{
-		Start: eventstore.Start{Kind: eventstore.StartOffset, Offset: first, Epoch: c.epoch}, Limit: int(min(next-first, queries.MaxLimit)),
+		Start: domain.Start{Kind: domain.StartOffset, Offset: first, Epoch: c.epoch}, Limit: int(min(next-first, queries.MaxLimit)),
 	})
 	if err == nil && len(page.Messages) == 0 {
-		err = eventstore.NewError(eventstore.Busy, "The stream %q has lost messages a moment ago.", c.stream)
+		err = domain.NewError(domain.Busy, "The stream %q has lost messages a moment ago.", c.stream)
 	}
 	return page.Messages, err
 }
 
 // addPart makes a part of the first messages, and returns the others.
-func (c *catchUp) addPart(messages []*eventstore.StreamMessage) []*eventstore.StreamMessage {
+func (c *catchUp) addPart(messages []*domain.StreamMessage) []*domain.StreamMessage {
 	p := part{first: c.next, body: []byte{}}
 	for ; len(messages) > 0 && len(p.body) < min(partBytes, maxResponseBytes-c.size); messages = messages[1:] {
 		m := messages[0]
@@ -177,7 +177,7 @@ func (c *catchUp) readAgain(ctx context.Context, p part) ([]byte, error) {
 		for _, m := range messages {
 			body = appendPayload(body, m, c.isJSON, m.Offset == c.first)
 		}
-		next += eventstore.Offset(len(messages))
+		next += domain.Offset(len(messages))
 	}
 	if len(body) != p.size {
 		return nil, errPartChanged

@@ -6,6 +6,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -21,9 +22,9 @@ func (s *Server) create(w http.ResponseWriter, r *Request) error {
 	state, err := s.config.Queries.DurableStream(r.Context(), r.Name)
 	created := false
 	switch {
-	case hasCode(err, eventstore.OffsetGone):
-		return eventstore.NewError(eventstore.ChannelConflict, "The stream %q was deleted, and its name is free again when its forks are deleted, too.", r.Name)
-	case hasCode(err, eventstore.ChannelNotFound):
+	case hasCode(err, domain.OffsetGone):
+		return domain.NewError(domain.ChannelConflict, "The stream %q was deleted, and its name is free again when its forks are deleted, too.", r.Name)
+	case hasCode(err, domain.ChannelNotFound):
 		if spec.Stream.Fork != nil {
 			if err := s.resolveForkPoint(r, &spec); err != nil {
 				return err
@@ -82,7 +83,7 @@ func requestURL(r *Request) string {
 // streamSpec holds the requested settings of a new stream.
 type streamSpec struct {
 	commands.DurableSpec
-	forkPoint       eventstore.Start // fork point in the source stream; StartLatest is its end
+	forkPoint       domain.Start // fork point in the source stream; StartLatest is its end
 	initialMessages []commands.Message
 }
 
@@ -120,7 +121,7 @@ const maxTTLSeconds = 10 * 365 * 24 * 60 * 60
 // checkSameSettings returns an error if a stream that exists has other settings.
 func (spec *streamSpec) checkSameSettings(state *queries.DurableStream) error {
 	differs := func(what, have, want string) error {
-		return eventstore.NewError(eventstore.ChannelConflict, "The stream %q exists with %s %s, not %s.", spec.Name, what, have, want)
+		return domain.NewError(domain.ChannelConflict, "The stream %q exists with %s %s, not %s.", spec.Name, what, have, want)
 	}
 	want, have := spec.Stream.Fork, state.Fork
 	inherits := want != nil && spec.DeleteAfter == nil && spec.Stream.ExpiresAt == nil
@@ -136,10 +137,10 @@ func (spec *streamSpec) checkSameSettings(state *queries.DurableStream) error {
 	case !inherits && !valueOrZero(spec.Stream.ExpiresAt).Equal(valueOrZero(state.ExpiresAt)):
 		return differs(headerExpiresAt, valueOrZero(state.ExpiresAt).String(), valueOrZero(spec.Stream.ExpiresAt).String())
 	case spec.Closed != state.Closed:
-		return eventstore.NewError(eventstore.ChannelConflict, "The stream %q exists, and one of the two is closed.", spec.Name)
+		return domain.NewError(domain.ChannelConflict, "The stream %q exists, and one of the two is closed.", spec.Name)
 	case (want == nil) != (have == nil) || want != nil && (want.Source != have.Source || want.SubOffset != have.SubOffset ||
-		spec.forkPoint.Kind != eventstore.StartLatest && want.Offset != have.Offset):
-		return eventstore.NewError(eventstore.ChannelConflict, "The stream %q exists, and is not this fork.", spec.Name)
+		spec.forkPoint.Kind != domain.StartLatest && want.Offset != have.Offset):
+		return domain.NewError(domain.ChannelConflict, "The stream %q exists, and is not this fork.", spec.Name)
 	}
 	return nil
 }

@@ -21,6 +21,7 @@ import (
 	"leat/api/server"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
@@ -121,7 +122,7 @@ func TestOneStreamForAll(t *testing.T) {
 			return eventstore.FromPg(err)
 		},
 	} {
-		require.ErrorContains(t, publish(), string(eventstore.StreamIsClosed))
+		require.ErrorContains(t, publish(), string(domain.StreamIsClosed))
 	}
 	requireSound(t, pool)
 
@@ -206,7 +207,7 @@ func TestForkOfTrimmedStream_Long(t *testing.T) {
 	require.Equal(t, "cdx", b.must(t, http.StatusOK, http.MethodGet, "fork", "").body)
 	require.Equal(t, "dx", b.must(t, http.StatusOK, http.MethodGet, "fork?offset="+places[2], "").body)
 	b.must(t, http.StatusGone, http.MethodGet, "fork?offset="+places[4], "") // an offset past the fork point is valid only in the source
-	b.must(t, http.StatusGone, http.MethodGet, "source?offset="+places[0], "").problem(t, eventstore.OffsetGone)
+	b.must(t, http.StatusGone, http.MethodGet, "source?offset="+places[0], "").problem(t, domain.OffsetGone)
 	requireSound(t, pool)
 
 	_, err = projections.New(pool, slog.New(slog.DiscardHandler)).Rebuild(t.Context(), time.Minute)
@@ -214,7 +215,7 @@ func TestForkOfTrimmedStream_Long(t *testing.T) {
 	require.Equal(t, "dx", b.must(t, http.StatusOK, http.MethodGet, "fork?offset="+places[2], "").body)
 }
 
-func (r reply) problem(t *testing.T, code eventstore.Code) {
+func (r reply) problem(t *testing.T, code domain.Code) {
 	t.Helper()
 	require.Equal(t, api.ContentProblem, r.header.Get("Content-Type"))
 	require.Contains(t, r.body, `"code":"`+string(code)+`"`)

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // controlEvent is the SSE event that follows each data event.
@@ -33,7 +33,7 @@ func isText(contentType string) bool {
 	return isJSON(contentType) || strings.HasPrefix(mediaTypeOf(contentType), "text/")
 }
 
-func appendDataEvent(b []byte, messages []*eventstore.StreamMessage, contentType string) []byte {
+func appendDataEvent(b []byte, messages []*domain.StreamMessage, contentType string) []byte {
 	body := bodyOf(messages, contentType)
 	if !isText(contentType) {
 		body = base64.StdEncoding.AppendEncode(nil, body)

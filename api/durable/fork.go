@@ -7,6 +7,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -47,14 +48,14 @@ func (s *Server) parseForkHeaders(r *Request, spec *streamSpec) (err error) {
 func (s *Server) resolveForkPoint(r *Request, spec *streamSpec) error {
 	fork := spec.Stream.Fork
 	source, err := s.config.Queries.DurableStream(r.Context(), fork.Source)
-	if hasCode(err, eventstore.OffsetGone) {
-		return eventstore.NewError(eventstore.ChannelConflict, "The stream %q was deleted, so it gets no more forks.", fork.Source)
+	if hasCode(err, domain.OffsetGone) {
+		return domain.NewError(domain.ChannelConflict, "The stream %q was deleted, so it gets no more forks.", fork.Source)
 	}
 	if err != nil {
 		return err
 	}
 	if given := spec.Stream.ContentType; given != "" && !sameMediaType(given, source.ContentType) {
-		return eventstore.NewError(eventstore.ChannelConflict, "The stream %q has the content type %s, not %s.", fork.Source, source.ContentType, given)
+		return domain.NewError(domain.ChannelConflict, "The stream %q has the content type %s, not %s.", fork.Source, source.ContentType, given)
 	}
 	spec.Stream.ContentType = source.ContentType
 	if spec.DeleteAfter == nil && spec.Stream.ExpiresAt == nil {
@@ -66,13 +67,13 @@ func (s *Server) resolveForkPoint(r *Request, spec *streamSpec) error {
 	// Read the source's message at the fork point, because the fork may inherit its first bytes (the protocol's
 	// sub-offset).
 	page, err := s.config.Queries.StreamMessages(r.Context(), fork.Source, queries.StreamFilter{Start: spec.forkPoint, Limit: 1})
-	if hasCode(err, eventstore.EpochChanged) || hasCode(err, eventstore.OffsetAhead) || hasCode(err, eventstore.OffsetGone) {
+	if hasCode(err, domain.EpochChanged) || hasCode(err, domain.OffsetAhead) || hasCode(err, domain.OffsetGone) {
 		return invalidFieldError(headerForkOffset, "is no offset of the stream %q: %s", fork.Source, r.Header.Get(headerForkOffset))
 	}
 	if err != nil {
 		return err
 	}
-	fork.Offset = page.Next - eventstore.Offset(len(page.Messages))
+	fork.Offset = page.Next - domain.Offset(len(page.Messages))
 	spec.Source = source.ID
 	spec.First = source.First
 	spec.End = fork.Offset
@@ -94,7 +95,7 @@ func (spec *streamSpec) applySubOffset(page *queries.StreamPage, contentType str
 	switch {
 	case sub == 0:
 	case isJSON(contentType) && sub <= int64(page.End-spec.End):
-		spec.End += eventstore.Offset(sub)
+		spec.End += domain.Offset(sub)
 	case !isJSON(contentType) && len(page.Messages) > 0 && sub <= int64(len(page.Messages[0].Payload)):
 		m := page.Messages[0]
 		spec.initialMessages = []commands.Message{{Payload: m.Payload[:sub], ContentType: m.ContentType, RoutingKey: m.RoutingKey}}
@@ -106,16 +107,16 @@ func (spec *streamSpec) applySubOffset(page *queries.StreamPage, contentType str
 
 // forkEpochOffsets returns the epochs (generations of a stream's history) of a fork that branches off the source stream at the
 // given offset. It maps each epoch to its first offset.
-func forkEpochOffsets(source *queries.DurableStream, end eventstore.Offset) map[eventstore.Position]eventstore.Offset {
-	epochs := map[eventstore.Position]eventstore.Offset{}
+func forkEpochOffsets(source *queries.DurableStream, end domain.Offset) map[domain.Position]domain.Offset {
+	epochs := map[domain.Position]domain.Offset{}
 	for i, epoch := range source.Epochs {
 		epochs[epoch] = source.Began[i]
 	}
-	maps.DeleteFunc(epochs, func(epoch eventstore.Position, began eventstore.Offset) bool {
+	maps.DeleteFunc(epochs, func(epoch domain.Position, began domain.Offset) bool {
 		return began >= end && epoch != source.Epochs[0]
 	})
 	// The fork starts a new epoch (generation of the stream). Like an epoch started by a database restore, it takes the
 	// current time in microseconds as its id, which is greater than any log position.
-	epochs[max(eventstore.Position(time.Now().UnixMicro()), source.Epoch()+1)] = end
+	epochs[max(domain.Position(time.Now().UnixMicro()), source.Epoch()+1)] = end
 	return epochs
 }

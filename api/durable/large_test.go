@@ -14,7 +14,7 @@ import (
 
 	"leat/api"
 	"leat/api/internal/budget"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -73,13 +73,13 @@ func TestLargeAppends_Long(t *testing.T) {
 	pool, url := dbtest.BorrowURL(t)
 	b := serve(t, url)
 	producer := []string{jsonType, "Producer-Id: importer", "Producer-Epoch: 0", "Producer-Seq: 0"}
-	b.must(t, http.StatusRequestEntityTooLarge, http.MethodPut, "s", counting(0, 100_001), jsonType).problem(t, eventstore.BatchTooLarge)
+	b.must(t, http.StatusRequestEntityTooLarge, http.MethodPut, "s", counting(0, 100_001), jsonType).problem(t, domain.BatchTooLarge)
 	b.must(t, http.StatusCreated, http.MethodPut, "s", counting(0, 10_001), jsonType)
 	b.must(t, http.StatusNoContent, http.MethodPost, "s", counting(10_001, 20_002), jsonType)
 
-	b.must(t, http.StatusRequestEntityTooLarge, http.MethodPost, "s", counting(0, 100_001), producer...).problem(t, eventstore.BatchTooLarge)
+	b.must(t, http.StatusRequestEntityTooLarge, http.MethodPost, "s", counting(0, 100_001), producer...).problem(t, domain.BatchTooLarge)
 	tooManyBytes := "[" + strings.Repeat(`"`+strings.Repeat("x", 1000)+`",`, 17_000) + "0]"
-	b.must(t, http.StatusRequestEntityTooLarge, http.MethodPost, "s", tooManyBytes, producer...).problem(t, eventstore.BatchTooLarge)
+	b.must(t, http.StatusRequestEntityTooLarge, http.MethodPost, "s", tooManyBytes, producer...).problem(t, domain.BatchTooLarge)
 	b.must(t, http.StatusOK, http.MethodPost, "s", counting(20_002, 120_002), producer...)
 	b.must(t, http.StatusNoContent, http.MethodPost, "s", counting(20_002, 120_002), producer...)
 

@@ -9,7 +9,7 @@ import (
 
 	"leat/api"
 	"leat/api/internal/chunked"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -21,19 +21,19 @@ const (
 	heartbeatInterval = 15 * time.Second
 )
 
-func (s *Server) subscribe(ctx context.Context, r *Request, start eventstore.Start) (api.Subscription, error) {
-	return s.config.Streams.Subscribe(ctx, eventstore.SubscribeRequest{Stream: r.Name, Start: start, Actor: r.Actor})
+func (s *Server) subscribe(ctx context.Context, r *Request, start domain.Start) (api.Subscription, error) {
+	return s.config.Streams.Subscribe(ctx, domain.SubscribeRequest{Stream: r.Name, Start: start, Actor: r.Actor})
 }
 
 // serveLongPoll serves a long poll, responding as soon as there are messages.
-func (s *Server) serveLongPoll(w http.ResponseWriter, r *Request, state *queries.DurableStream, start eventstore.Start) error {
+func (s *Server) serveLongPoll(w http.ResponseWriter, r *Request, state *queries.DurableStream, start domain.Start) error {
 	subscription, err := s.subscribe(r.Context(), r, start)
 	if err != nil {
 		return err
 	}
 	defer subscription.Close()
 	batch, err := subscription.Next(r.Context(), longPollTimeout)
-	closed := hasCode(err, eventstore.StreamIsClosed)
+	closed := hasCode(err, domain.StreamIsClosed)
 	if closed {
 		batch.Next = subscription.Subscribed().Next
 		batch.End = batch.Next.Offset
@@ -66,7 +66,7 @@ func (s *Server) serveLongPoll(w http.ResponseWriter, r *Request, state *queries
 
 // serveSSE streams messages as Server-Sent Events for a limited time. It returns an error only if it has sent nothing.
 // Otherwise the client learns of the error when it reconnects.
-func (s *Server) serveSSE(w http.ResponseWriter, r *Request, state *queries.DurableStream, start eventstore.Start) error {
+func (s *Server) serveSSE(w http.ResponseWriter, r *Request, state *queries.DurableStream, start domain.Start) error {
 	ctx, cancel := context.WithTimeout(r.Context(), maxSSEDuration)
 	defer cancel()
 	subscription, err := s.subscribe(ctx, r, start)
@@ -86,11 +86,11 @@ func (s *Server) serveSSE(w http.ResponseWriter, r *Request, state *queries.Dura
 	var (
 		cursor = r.URL.Query().Get("cursor")
 		at     = subscription.Subscribed()
-		batch  = eventstore.StreamBatch{Next: at.Next, End: at.End}
+		batch  = domain.StreamBatch{Next: at.Next, End: at.End}
 		out    []byte
 	)
 	for first := true; ; first = false {
-		closed := hasCode(err, eventstore.StreamIsClosed) || state.Closed && batch.Next.Offset == state.End
+		closed := hasCode(err, domain.StreamIsClosed) || state.Closed && batch.Next.Offset == state.End
 		switch {
 		case err != nil && !closed:
 			return nil
@@ -111,7 +111,7 @@ func (s *Server) serveSSE(w http.ResponseWriter, r *Request, state *queries.Dura
 		next := batch.Next
 		out = nil // the read budget takes the batch as sent
 		if batch, err = subscription.Next(ctx, heartbeatInterval); err != nil {
-			batch = eventstore.StreamBatch{Next: next, End: next.Offset}
+			batch = domain.StreamBatch{Next: next, End: next.Offset}
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"leat/api/internal/budget"
 	"leat/api/internal/strict"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -34,7 +34,7 @@ func messagesOf(r *Request, contentType string) ([]commands.Message, error) {
 	count := 0
 	switch valid := eachElement(body, func([]byte) { count++ }); {
 	case count > maxMessages:
-		return nil, eventstore.NewError(eventstore.BatchTooLarge, "The request holds more than %d messages. Send several requests.", maxMessages)
+		return nil, domain.NewError(domain.BatchTooLarge, "The request holds more than %d messages. Send several requests.", maxMessages)
 	case !valid:
 		return nil, refusal
 	}
@@ -86,7 +86,7 @@ func eachElement(body []byte, visit func(element []byte)) (valid bool) {
 }
 
 // bodyOf encodes messages as a response body: a JSON array, or their concatenated bytes.
-func bodyOf(messages []*eventstore.StreamMessage, contentType string) (b []byte) {
+func bodyOf(messages []*domain.StreamMessage, contentType string) (b []byte) {
 	inArray := isJSON(contentType)
 	if inArray {
 		b = append(b, '[')
@@ -101,7 +101,7 @@ func bodyOf(messages []*eventstore.StreamMessage, contentType string) (b []byte)
 }
 
 // appendPayload appends a message to a response body, as an element of a JSON array or as plain bytes.
-func appendPayload(b []byte, m *eventstore.StreamMessage, inArray, isFirst bool) []byte {
+func appendPayload(b []byte, m *domain.StreamMessage, inArray, isFirst bool) []byte {
 	if !inArray {
 		return append(b, m.Payload...)
 	}
@@ -113,7 +113,7 @@ func appendPayload(b []byte, m *eventstore.StreamMessage, inArray, isFirst bool)
 
 // payloadAsJSON returns a message as JSON. Other clients may have published non-JSON payloads: text becomes a string, binary
 // data a base64 string, and an empty or erased payload null.
-func payloadAsJSON(m *eventstore.StreamMessage) []byte {
+func payloadAsJSON(m *domain.StreamMessage) []byte {
 	var value any
 	switch content := api.ResponseContent(m.Payload, m.ContentType, nil); {
 	case content.Payload != nil:

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 	"leat/queries"
 )
@@ -57,15 +57,15 @@ func (s *Server) serveRead(w http.ResponseWriter, r *Request) error {
 	default:
 		err = invalidFieldError("live", "must be long-poll or sse, not %.100q", live)
 	}
-	if hasCode(err, eventstore.EpochChanged) { // report a replaced stream as gone: the protocol has no other status for it
-		return eventstore.NewError(eventstore.OffsetGone, "The stream %q has other messages now than when it gave the offset %s.", r.Name, offsets[0])
+	if hasCode(err, domain.EpochChanged) { // report a replaced stream as gone: the protocol has no other status for it
+		return domain.NewError(domain.OffsetGone, "The stream %q has other messages now than when it gave the offset %s.", r.Name, offsets[0])
 	}
 	return err
 }
 
 // servePage responds with the available messages, without waiting.
-func (s *Server) servePage(w http.ResponseWriter, r *Request, state *queries.DurableStream, start eventstore.Start) error {
-	if start.Kind == eventstore.StartLatest {
+func (s *Server) servePage(w http.ResponseWriter, r *Request, state *queries.DurableStream, start domain.Start) error {
+	if start.Kind == domain.StartLatest {
 		s.setOffsetHeaders(w.Header(), state, state.End, state.Closed)
 		w.Header().Set(headerUpToDate, trueValue)
 		s.writeBody(w, r, bodyOf(nil, state.ContentType))
@@ -77,7 +77,7 @@ func (s *Server) servePage(w http.ResponseWriter, r *Request, state *queries.Dur
 		return err
 	}
 	if page.epoch != state.Epoch() {
-		return eventstore.NewError(eventstore.Busy, "The stream %q was declared again a moment ago.", r.Name)
+		return domain.NewError(domain.Busy, "The stream %q was declared again a moment ago.", r.Name)
 	}
 	whole := page.next == page.end
 	closed := whole && state.Closed
@@ -126,7 +126,7 @@ const (
 )
 
 // formatOffset encodes a stream position as a protocol offset. These offsets sort lexicographically.
-func (s *Server) formatOffset(p eventstore.StreamPosition) string {
+func (s *Server) formatOffset(p domain.StreamPosition) string {
 	return strings.TrimSuffix(fmt.Sprintf("%016d_%016d_%s", p.Epoch, p.Offset, s.config.LogID), "_")
 }
 
@@ -134,24 +134,24 @@ func (s *Server) formatOffset(p eventstore.StreamPosition) string {
 var offsetPattern = regexp.MustCompile(`\A(\d{16})_(\d{16})(?:_([0-9a-f]{16}))?\z`)
 
 // parseStartOffset parses a protocol offset. The all-zero value means offset 0 in any stream.
-func (s *Server) parseStartOffset(field, name string) (eventstore.Start, error) {
+func (s *Server) parseStartOffset(field, name string) (domain.Start, error) {
 	switch name {
 	case offsetBeginning:
-		return eventstore.Start{Kind: eventstore.StartEarliest}, nil
+		return domain.Start{Kind: domain.StartEarliest}, nil
 	case offsetNow:
-		return eventstore.Start{Kind: eventstore.StartLatest}, nil
+		return domain.Start{Kind: domain.StartLatest}, nil
 	}
 	parts := offsetPattern.FindStringSubmatch(name)
 	if parts == nil {
-		return eventstore.Start{}, invalidFieldError(field, "must be -1, now, or an offset that the broker gave, not %.100q", name)
+		return domain.Start{}, invalidFieldError(field, "must be -1, now, or an offset that the broker gave, not %.100q", name)
 	}
-	if err := s.config.LogID.Check("The offset", eventstore.LogID(parts[3])); err != nil {
-		return eventstore.Start{}, err
+	if err := s.config.LogID.Check("The offset", domain.LogID(parts[3])); err != nil {
+		return domain.Start{}, err
 	}
 	epoch, _ := strconv.ParseInt(parts[1], 10, 64) // cannot fail: 16 digits fit into an int64
 	offset, _ := strconv.ParseInt(parts[2], 10, 64)
 	if epoch == 0 && offset != 0 {
-		return eventstore.Start{}, invalidFieldError(field, "is no offset that the broker gave: %s", name)
+		return domain.Start{}, invalidFieldError(field, "is no offset that the broker gave: %s", name)
 	}
-	return eventstore.Start{Kind: eventstore.StartOffset, Offset: eventstore.Offset(offset), Epoch: eventstore.Position(epoch)}, nil
+	return domain.Start{Kind: domain.StartOffset, Offset: domain.Offset(offset), Epoch: domain.Position(epoch)}, nil
 }

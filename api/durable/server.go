@@ -11,7 +11,7 @@ import (
 
 	"leat/api"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 	"leat/queries"
 )
@@ -56,10 +56,10 @@ type Config struct {
 	Commands *commands.Broker
 	Queries  *queries.Queries
 	Streams  api.Streams
-	Closed   func(eventstore.ChannelID) // tells the subscribers of this broker that a stream was closed
-	LogID    eventstore.LogID           // which the offsets name; default: none
-	Stuck    time.Duration              // write timeout for a client that stops reading; default 60 s
-	Reads    *readbudget.Pool           // memory for the responses to reads; default: a private pool
+	Closed   func(domain.ChannelID) // tells the subscribers of this broker that a stream was closed
+	LogID    domain.LogID           // which the offsets name; default: none
+	Stuck    time.Duration          // write timeout for a client that stops reading; default 60 s
+	Reads    *readbudget.Pool       // memory for the responses to reads; default: a private pool
 }
 
 // Server serves the Durable Streams protocol.
@@ -121,7 +121,7 @@ func (s *Server) deleteStream(w http.ResponseWriter, r *Request) error {
 func closesStream(r *Request) bool { return strings.EqualFold(r.Header.Get(headerClosed), trueValue) }
 
 // setOffsetHeaders sets the response headers for the next offset and for a closed stream.
-func (s *Server) setOffsetHeaders(header http.Header, state *queries.DurableStream, next eventstore.Offset, closed bool) {
+func (s *Server) setOffsetHeaders(header http.Header, state *queries.DurableStream, next domain.Offset, closed bool) {
 	header.Set(headerNextOffset, s.formatOffset(state.Place(next)))
 	if closed {
 		header.Set(headerClosed, trueValue)
@@ -143,13 +143,13 @@ func Source(r *http.Request) string {
 
 // invalidFieldError returns a validation error, for a request that is invalid regardless of the stream.
 func invalidFieldError(field, format string, args ...any) error {
-	e := eventstore.NewError(eventstore.InvalidRequest, format, args...)
+	e := domain.NewError(domain.InvalidRequest, format, args...)
 	e.Field = field
 	return e
 }
 
-func hasCode(err error, code eventstore.Code) bool {
-	return errors.Is(err, &eventstore.Error{Code: code})
+func hasCode(err error, code domain.Code) bool {
+	return errors.Is(err, &domain.Error{Code: code})
 }
 
 // sameMediaType compares content types without their parameters.

@@ -8,7 +8,7 @@ import (
 	"leat/api"
 	"leat/api/access"
 	"leat/api/durable"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // ticketParameter is for requests of browsers that cannot set headers.
@@ -75,8 +75,8 @@ func (s *server) authorize(c *call, need access.Right, channels ...string) error
 // their names, so that the caller cannot learn them by trying ids.
 func (s *server) authorizeHidingNames(c *call, need access.Right, channels ...string) error {
 	err := s.authorize(c, need, channels...)
-	if errors.Is(err, &eventstore.Error{Code: api.Forbidden}) {
-		return eventstore.NewError(api.Forbidden, "The user %s needs the right %s on another channel; the access.denied event in the log names it.",
+	if errors.Is(err, &domain.Error{Code: api.Forbidden}) {
+		return domain.NewError(api.Forbidden, "The user %s needs the right %s on another channel; the access.denied event in the log names it.",
 			c.identity.User, need)
 	}
 	return err

@@ -20,6 +20,7 @@ import (
 	"leat/api"
 	httpapi "leat/api/http"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func bearer(token string) header { return header{"Authorization": "Bearer " + token} }
@@ -443,7 +444,7 @@ func TestLastAdministrator(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	for _, first := range []string{`{"name":"bob"}`, `{"name":"bob","token":true}`, `{"name":"bob","role":"admin"}`} {
-		require.Equal(t, eventstore.NoAdmin, s.must(409, "POST", "/v1/users", first).problem().Code)
+		require.Equal(t, domain.NoAdmin, s.must(409, "POST", "/v1/users", first).problem().Code)
 	}
 	require.True(t, read[api.Status](s.must(200, "GET", "/v1/status", "")).Open)
 	s.as = bearer(read[api.User](s.must(201, "POST", "/v1/users", `{"name":"ann","role":"admin","token":true}`)).Token)
@@ -455,9 +456,9 @@ func TestLastAdministrator(t *testing.T) {
 		{"PATCH", "/v1/users/ann", `{"role":"operator"}`},
 		{"DELETE", "/v1/tokens/" + token, ""},
 	} {
-		require.Equal(t, eventstore.NoAdmin, s.must(409, c[0], c[1], c[2]).problem().Code)
+		require.Equal(t, domain.NoAdmin, s.must(409, c[0], c[1], c[2]).problem().Code)
 	}
-	require.Equal(t, eventstore.UserConflict, s.must(409, "POST", "/v1/users", `{"name":"ann"}`).problem().Code)
+	require.Equal(t, domain.UserConflict, s.must(409, "POST", "/v1/users", `{"name":"ann"}`).problem().Code)
 	s.must(201, "POST", "/v1/users", `{"name":"bob","role":"admin","password":"correct horse"}`)
 	s.must(204, "DELETE", "/v1/users/ann", "")
 	s.must(401, "GET", "/v1/users", "")
@@ -475,7 +476,7 @@ func TestConnectionsEnd_Long(t *testing.T) {
 	admin.declare("s", `{"kind":"stream"}`)
 	for name, c := range map[string]struct {
 		lose func(s site)
-		code eventstore.Code
+		code domain.Code
 		ends api.CloseCode
 	}{
 		"revoked": {func(s site) {

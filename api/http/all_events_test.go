@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // eventLines reads a streaming response.
@@ -160,7 +160,7 @@ func TestFollowInPages(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("q", "")
-	next := eventstore.Position(1)
+	next := domain.Position(1)
 	newer := func() (payloads, kinds []string) {
 		t.Helper()
 		path := fmt.Sprintf("/v1/events?follow=true&order=desc&from=%d", next)

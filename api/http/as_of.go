@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/queries"
 )
@@ -39,7 +39,7 @@ func (s *server) resolveCatalogAsOf(c *call) (*queries.Moment, error) {
 // messages for longer, and each has its position and time.
 func (s *server) resolveKeyAsOf(c *call) (*queries.Moment, error) {
 	m, err := s.resolveAsOf(c)
-	if !errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
+	if !errors.Is(err, &domain.Error{Code: domain.EventsGone}) {
 		return m, err
 	}
 	asked, err := parseAsOf(c.query.text("asOf"))
@@ -72,7 +72,7 @@ func (c *call) resolveAsOfWith(resolve func(context.Context, queries.Moment) (qu
 
 func parseAsOf(text string) (queries.Moment, error) {
 	if p, err := literal.Int(text); err == nil && p > 0 {
-		return queries.Moment{Position: eventstore.Position(p)}, nil
+		return queries.Moment{Position: domain.Position(p)}, nil
 	}
 	at, err := literal.Time(text, time.UTC)
 	if err != nil {

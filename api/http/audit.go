@@ -10,6 +10,7 @@ import (
 	"leat/api/internal/tokentext"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 var (
@@ -23,7 +24,7 @@ var (
 
 // auditRead records a read of audited channels in the log. It does nothing on a server that has only an archive, and so
 // no log.
-func (s *server) auditRead(c *call, id eventstore.MessageID, channels ...string) error {
+func (s *server) auditRead(c *call, id domain.MessageID, channels ...string) error {
 	if s.Commands == nil || c.readsOnlyAccessEvents() {
 		return nil
 	}
@@ -49,7 +50,7 @@ func (s *server) auditRead(c *call, id eventstore.MessageID, channels ...string)
 // readsOnlyAccessEvents reports whether a request selects only events about users, which say nothing about messages.
 func (c *call) readsOnlyAccessEvents() bool {
 	kinds := parseEventKinds(&queryValues{raw: c.query.raw})
-	return c.op.id == listEventsDoc.id && len(kinds) > 0 && !slices.ContainsFunc(kinds, func(kind eventstore.Kind) bool {
+	return c.op.id == listEventsDoc.id && len(kinds) > 0 && !slices.ContainsFunc(kinds, func(kind domain.Kind) bool {
 		noun, _, _ := strings.Cut(string(kind), ".")
 		return noun != "user" && noun != "token" && noun != "access"
 	})

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // G8: any invalid input gets a 4xx status with a code, a field and an index, and
@@ -33,7 +33,7 @@ func TestBadInput(t *testing.T) {
 	for name, test := range map[string]struct {
 		method, path, body string
 		headers            header
-		code               eventstore.Code
+		code               domain.Code
 		field              string
 		index              int
 	}{

@@ -10,7 +10,7 @@ import (
 
 	"leat/api"
 	"leat/api/internal/budget"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // readBody reads the whole body, up to limit bytes. It counts against the broker's memory budget until the response is
@@ -20,7 +20,7 @@ func (c *call) readBody(limit int64) ([]byte, error) {
 		return []byte{}, nil
 	}
 	if encoding := c.r.Header.Get("Content-Encoding"); encoding != "" && !strings.EqualFold(encoding, "identity") {
-		return nil, eventstore.NewError(api.UnsupportedMediaType, "The body has the Content-Encoding %q; send it without an encoding.", encoding)
+		return nil, domain.NewError(api.UnsupportedMediaType, "The body has the Content-Encoding %q; send it without an encoding.", encoding)
 	}
 	var (
 		data []byte
@@ -32,7 +32,7 @@ func (c *call) readBody(limit int64) ([]byte, error) {
 	switch _, tooLarge := errors.AsType[*http.MaxBytesError](err); {
 	case tooLarge, c.r.ContentLength > limit:
 		c.discardBody()
-		return nil, eventstore.NewError(eventstore.PayloadTooLarge, "The body is larger than %d bytes.", limit)
+		return nil, domain.NewError(domain.PayloadTooLarge, "The body is larger than %d bytes.", limit)
 	case err == nil:
 		// Clear the deadline, because net/http keeps reading in the background to detect a client disconnect.
 		_ = http.NewResponseController(c.w).SetReadDeadline(time.Time{})
@@ -42,9 +42,9 @@ func (c *call) readBody(limit int64) ([]byte, error) {
 		c.discardBody()
 		return nil, err
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return nil, eventstore.NewError(api.RequestTimeout, "Nothing more of the body came for %v.", c.idleTimeout)
+		return nil, domain.NewError(api.RequestTimeout, "Nothing more of the body came for %v.", c.idleTimeout)
 	default:
-		return nil, eventstore.NewError(eventstore.InvalidRequest, "The body ended early: %v.", err)
+		return nil, domain.NewError(domain.InvalidRequest, "The body ended early: %v.", err)
 	}
 }
 

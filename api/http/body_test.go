@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Not parallel, because it counts allocations.
@@ -55,7 +55,7 @@ func TestHeadersCountWithTheirNumbersWrittenOut(t *testing.T) {
 	}
 	many := strings.Repeat(`{"payload":1,"headers":`+headers(100, "1e308")+`},`, 600)
 	refused := s.call("POST", "/v1/channels/q/messages", `{"messages":[`+many+`{"payload":1}]}`)
-	require.Equal(t, eventstore.BatchTooLarge, refused.problem().Code)
+	require.Equal(t, domain.BatchTooLarge, refused.problem().Code)
 	// Expanded to text, these headers would exceed what PostgreSQL can allocate.
 	_, err := s.pool.Exec(t.Context(), `select leat.publish('q', '1', headers => $1)`, headers(9000, "1e131000"))
 	require.ErrorContains(t, err, "32 KiB")

@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	httpapi "leat/api/http"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -132,7 +132,7 @@ func TestBrowser_System(t *testing.T) {
 	if next == 3 {
 		allowed.expect("", report{State: "message", Offset: 3})
 	}
-	s.stream.End(eventstore.NewError(eventstore.ShuttingDown, "The broker stops."))
+	s.stream.End(domain.NewError(domain.ShuttingDown, "The broker stops."))
 	allowed.expect("", report{State: "error", Code: "shutting_down"})
 	allowed.expect("", report{State: "closed", Code: 1001.0})
 	s.stream.Publish(`4`)
@@ -148,13 +148,13 @@ func TestBrowser_System(t *testing.T) {
 	s.stream.Publish(`5`)
 	allowed.expect("", report{State: "message", Offset: 5})
 	allowed.expect("", report{State: "committed", Offset: 5})
-	s.stream.End(eventstore.NewError(eventstore.PointTaken, "Another consumer reads."))
+	s.stream.End(domain.NewError(domain.PointTaken, "Another consumer reads."))
 	allowed.expect("", report{State: "error", Code: "point_taken"})
 	allowed.expect(allowed.at(socket+"?from=latest"), report{State: "stopped", Code: 4501.0})
 
 	// A page that has got no message yet resumes where it began.
 	allowed.expect("", report{State: "open", Next: 6})
-	s.stream.End(eventstore.NewError(eventstore.ShuttingDown, "The broker stops."))
+	s.stream.End(domain.NewError(domain.ShuttingDown, "The broker stops."))
 	allowed.expect("", report{State: "error", Code: "shutting_down"})
 	s.stream.Publish(`6`)
 	require.Equal(t, 6, allowed.skipTo(t, "open").Next)

@@ -18,6 +18,7 @@ import (
 	"leat/api/internal/strict"
 	"leat/api/internal/wire"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 )
 
@@ -36,8 +37,8 @@ type call struct {
 	actor             string            // user/client, where client is the Leat-Client header or else the remote host
 	idleTimeout       time.Duration     // idle timeout for a client that neither sends nor reads
 	deadlineSetAt     time.Time         // when the read deadline was last set
-	servedLogID       eventstore.LogID  // the log that the broker serves
-	requestedLogID    eventstore.LogID  // the log that the request says its numbers belong to; "" if it names none
+	servedLogID       domain.LogID      // the log that the broker serves
+	requestedLogID    domain.LogID      // the log that the request says its numbers belong to; "" if it names none
 	mayHaveCommitted  bool              // a command may have committed, so an outage from now on leaves the outcome uncertain
 	ackResult         *api.SettleResult // a poll's committed acks, which an error response reports too
 	skippedFilesError func() error      // the damaged files of the archive that were skipped; nil unless the request allows that
@@ -128,7 +129,7 @@ func (c *call) decodeBodyUpTo(most int64, into any) error {
 		if len(c.op.bodies) > 0 && c.op.bodies[0].optional {
 			return nil
 		}
-		return eventstore.NewError(eventstore.InvalidRequest, "The request needs a JSON body.")
+		return domain.NewError(domain.InvalidRequest, "The request needs a JSON body.")
 	}
 	if err := c.memoryAccount.Take(strict.Cost(data)); err != nil {
 		return err
@@ -184,8 +185,8 @@ func (c *call) flush() error {
 	}
 }
 
-func invalidFieldError(field, format string, args ...any) *eventstore.Error {
-	e := eventstore.NewError(eventstore.InvalidField, format, args...)
+func invalidFieldError(field, format string, args ...any) *domain.Error {
+	e := domain.NewError(domain.InvalidField, format, args...)
 	e.Field = field
 	return e
 }

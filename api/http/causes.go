@@ -10,7 +10,7 @@ import (
 	"leat/api"
 	"leat/api/access"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -22,7 +22,7 @@ func (s *server) causeAuthorizer(c *call, messages []commands.Message) func(chan
 	}
 	return func(channel string) error {
 		err := s.authorize(c, access.NameCause, channel)
-		if errors.Is(err, &eventstore.Error{Code: api.Forbidden}) {
+		if errors.Is(err, &domain.Error{Code: api.Forbidden}) {
 			return access.ForeignCause(c.identity)
 		}
 		return err

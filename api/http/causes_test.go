@@ -9,24 +9,24 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
-type ids = []eventstore.MessageID
+type ids = []domain.MessageID
 
 // effect publishes a message with causes.
-func (s site) effect(channel string, causes ...eventstore.MessageID) eventstore.MessageID {
+func (s site) effect(channel string, causes ...domain.MessageID) domain.MessageID {
 	s.t.Helper()
 	return s.publish(channel, `{"payload":1,"routingKey":"k","causedBy":[`+api.FormatCauses(causes)+`]}`)
 }
 
-func (s site) flow(id eventstore.MessageID, query string) api.Flow {
+func (s site) flow(id domain.MessageID, query string) api.Flow {
 	s.t.Helper()
 	return read[api.Flow](s.must(200, "GET", fmt.Sprintf("/v1/messages/%d/flow?%s", id, query), ""))
 }
 
 // flowIDs returns the ids of a flow, from all pages.
-func (s site) flowIDs(id eventstore.MessageID, query string) (all ids) {
+func (s site) flowIDs(id domain.MessageID, query string) (all ids) {
 	s.t.Helper()
 	for page := s.flow(id, query); ; page = s.flow(id, query+"&cursor="+page.NextCursor) {
 		require.False(s.t, page.Truncated)
@@ -107,11 +107,11 @@ func TestImpossibleCausesAreRefused(t *testing.T) {
 	cause := s.effect("q")
 	for _, list := range []string{"0", "-1", "9223372036854775807", "null", `"1"`, "1.5", strings.Repeat("1,", 100) + "1"} {
 		r := s.call("POST", "/v1/channels/q/messages", `{"messages":[{"payload":1},{"payload":1,"causedBy":[`+list+`]}]}`)
-		require.Equal(t, eventstore.InvalidField, r.problem().Code, "%.40s", list)
+		require.Equal(t, domain.InvalidField, r.problem().Code, "%.40s", list)
 		require.Contains(t, string(r.body), "causedBy")
 	}
 	long := s.call("POST", "/v1/channels/q/messages", `{"messages":[{"payload":1,"causedBy":[`+strings.Repeat("1,", 60_000)+`1]}]}`)
-	require.Equal(t, eventstore.BatchTooLarge, long.problem().Code, "the decoder stops early")
+	require.Equal(t, domain.BatchTooLarge, long.problem().Code, "the decoder stops early")
 	for _, list := range []string{"'{0}'", "'{1,null}'", "'{999999999999}'", "array_fill(1, '{101}')"} {
 		s.raises("LE003", `select leat.publish('q', '1', caused_by => `+list+`)`)
 		s.raises("LE003", `select leat.publish_batch('q', '{1}'::text[], caused_by => `+list+`)`)
@@ -121,7 +121,7 @@ func TestImpossibleCausesAreRefused(t *testing.T) {
 
 	result := read[api.PublishResult](s.must(201, "POST", "/v1/channels/q/messages?partial=true",
 		fmt.Sprintf(`{"messages":[{"payload":1,"dedupId":"d","causedBy":[999999999999]},{"payload":1,"causedBy":[%d]}]}`, cause)))
-	require.Equal(t, eventstore.InvalidField, result.Messages[0].Error.Code)
+	require.Equal(t, domain.InvalidField, result.Messages[0].Error.Code)
 	require.Equal(t, ids{cause}, s.stored(result.Messages[1].MessageID).CausedBy)
 	s.publish("q", `{"payload":2,"dedupId":"d"}`) // the rejected message has not used up its dedup id
 }

@@ -9,7 +9,7 @@ import (
 	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -85,7 +85,7 @@ func (s *server) listChannels(c *call) error {
 
 // readableRates returns, by name, the rates of those channels whose statistics the user may read.
 func (s *server) readableRates(c *call, channels []queries.ChannelStatus) (map[string]*api.Rates, error) {
-	var ids []eventstore.ChannelID
+	var ids []domain.ChannelID
 	for i := range channels {
 		if s.hasRight(c, access.Read, channels[i].Name) {
 			ids = append(ids, channels[i].ID)

@@ -9,7 +9,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // G5: the HTTP routes for circuit breakers accept unusual routing keys, both in the path and in the query.
@@ -76,14 +76,14 @@ func TestG5Circuits(t *testing.T) {
 	require.Len(t, page.Circuits, 1)
 
 	for path, want := range map[string]struct {
-		code  eventstore.Code
+		code  domain.Code
 		field string
 	}{
-		"/v1/queues/q/circuits/k/open":             {eventstore.InvalidField, "name"},
-		"/v1/queues/nope/circuits/k/close":         {eventstore.ChannelNotFound, ""},
-		"/v1/queues/f/circuits/open":               {eventstore.InvalidField, "routingKey"},
-		"/v1/queues/f/circuits/%ff/open":           {eventstore.InvalidField, "routingKey"},
-		"/v1/queues/f/circuits/k/open?routingKey=": {eventstore.UnknownField, "routingKey"},
+		"/v1/queues/q/circuits/k/open":             {domain.InvalidField, "name"},
+		"/v1/queues/nope/circuits/k/close":         {domain.ChannelNotFound, ""},
+		"/v1/queues/f/circuits/open":               {domain.InvalidField, "routingKey"},
+		"/v1/queues/f/circuits/%ff/open":           {domain.InvalidField, "routingKey"},
+		"/v1/queues/f/circuits/k/open?routingKey=": {domain.UnknownField, "routingKey"},
 	} {
 		p := s.call(http.MethodPost, path, "").problem()
 		require.Equal(t, want.code, p.Code, path)
@@ -95,8 +95,8 @@ func TestG5Circuits(t *testing.T) {
 		"state=closed": "state", "channel=": "channel", "cursor=x": "cursor", "cursor=azE": "cursor", "routingKey=%00": "routingKey", "limit=0": "limit",
 	} {
 		p := s.call(http.MethodGet, "/v1/circuits?"+query, "").problem()
-		require.Equal(t, eventstore.InvalidField, p.Code, query)
+		require.Equal(t, domain.InvalidField, p.Code, query)
 		require.Equal(t, field, p.Errors[0].Field, query)
 	}
-	require.Equal(t, eventstore.ChannelNotFound, s.call(http.MethodGet, "/v1/circuits?channel=nope", "").problem().Code)
+	require.Equal(t, domain.ChannelNotFound, s.call(http.MethodGet, "/v1/circuits?channel=nope", "").problem().Code)
 }

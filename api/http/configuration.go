@@ -10,7 +10,7 @@ import (
 	"leat/api/access"
 	"leat/api/internal/strict"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -21,7 +21,7 @@ const maxConfigurationBytes = 8 << 20
 func ParseConfiguration(data []byte) (api.Configuration, error) {
 	c, err := strict.DecodeYAML[api.Configuration](data)
 	if err == nil && c.Channels == nil && c.Links == nil && c.Points == nil && c.Relays == nil && c.Mirrors == nil && c.Schedules == nil && c.Users == nil && c.VHosts == nil {
-		err = eventstore.NewError(eventstore.InvalidRequest, "The configuration is empty.")
+		err = domain.NewError(domain.InvalidRequest, "The configuration is empty.")
 	}
 	return c, err
 }

@@ -14,7 +14,7 @@ import (
 
 	"leat/api"
 	httpapi "leat/api/http"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // everything has each setting that a configuration can have.
@@ -123,7 +123,7 @@ func TestConfigurationDrift_Long(t *testing.T) {
 	s.outbox()
 	status := func() *api.Applied { return read[api.Status](s.must(200, "GET", "/v1/status", "")).Configuration }
 	require.Nil(t, status())
-	require.Equal(t, eventstore.NotFound, s.must(404, "POST", "/v1/config/plan", "").problem().Code)
+	require.Equal(t, domain.NotFound, s.must(404, "POST", "/v1/config/plan", "").problem().Code)
 	s.apply(everything)
 	require.Zero(t, status().Drift)
 
@@ -166,7 +166,7 @@ func TestConfigurationDeletesNothing(t *testing.T) {
 	} {
 		require.Equal(t, want, s.plan(file, "prune=true"))
 		refusal := s.must(409, "POST", "/v1/config/apply?prune=true", file).problem()
-		require.Equal(t, eventstore.ConfigRefused, refusal.Code)
+		require.Equal(t, domain.ConfigRefused, refusal.Code)
 		require.Len(t, refusal.Errors, 2)
 		require.Equal(t, "channels.a", refusal.Errors[0].Field)
 		require.Len(t, read[api.ChannelList](s.must(200, "GET", "/v1/channels", "")).Channels, 5)

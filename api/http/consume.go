@@ -8,7 +8,7 @@ import (
 	"leat/api"
 	"leat/api/ws"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 var consumeDoc = operation{
@@ -70,7 +70,7 @@ func (s *server) consume(c *call) error {
 		return errUpgradeLost
 	}
 	if !ws.IsUpgrade(c.r) {
-		return eventstore.NewError(eventstore.InvalidRequest, "This address serves WebSockets only. To take messages without one, POST to %s.", "/v1/queues/{name}/poll")
+		return domain.NewError(domain.InvalidRequest, "This address serves WebSockets only. To take messages without one, POST to %s.", "/v1/queues/{name}/poll")
 	}
 	return s.serveWebSocket(c, func(life context.Context, done func(ws.Summary)) error {
 		return s.webSockets.Consume(life, c.w, c.r, request, done)

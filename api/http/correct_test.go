@@ -9,25 +9,25 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // reject dead-letters the next message of a queue.
-func (s site) reject(queue string) eventstore.MessageID {
+func (s site) reject(queue string) domain.MessageID {
 	d := read[api.PollResult](s.must(http.StatusOK, http.MethodPost, "/v1/queues/"+queue+"/poll", `{"max":1,"wait":"30s"}`)).Deliveries[0]
 	s.must(http.StatusOK, http.MethodPost, "/v1/queues/"+queue+"/nack", `{"action":"deadLetter","receipts":`+receipts(d)+`}`)
 	return d.MessageID
 }
 
-func correctPath(queue string, id eventstore.MessageID) string {
+func correctPath(queue string, id domain.MessageID) string {
 	return fmt.Sprintf("/v1/queues/%s/dead-letters/%d/correct", queue, id)
 }
 
-func (s site) correct(queue string, id eventstore.MessageID, body string) api.CorrectResult {
+func (s site) correct(queue string, id domain.MessageID, body string) api.CorrectResult {
 	return read[api.CorrectResult](s.must(http.StatusCreated, http.MethodPost, correctPath(queue, id), body))
 }
 
-func (s site) stored(id eventstore.MessageID) api.StoredMessage {
+func (s site) stored(id domain.MessageID) api.StoredMessage {
 	return read[api.StoredMessage](s.must(http.StatusOK, http.MethodGet, "/v1/messages/"+id.String(), ""))
 }
 
@@ -56,13 +56,13 @@ func TestG6Correction(t *testing.T) {
 	require.JSONEq(t, `{"a":1}`, string(m.Headers))
 	require.NotNil(t, m.ExpiresAt)
 	require.Equal(t, `redriven {"price":-1}`, s.stored(dead).State+" "+string(s.stored(dead).Payload))
-	require.Equal(t, eventstore.MessageNotDead, s.must(http.StatusConflict, http.MethodPost, correctPath("orders", dead), `{"payload":2}`).problem().Code)
+	require.Equal(t, domain.MessageNotDead, s.must(http.StatusConflict, http.MethodPost, correctPath("orders", dead), `{"payload":2}`).problem().Code)
 
 	// A corrected dead letter is routed along links only if it is sent to a channel other than its own queue.
 	again := s.correct("orders", s.reject("orders"), `{"routingKey":"bob","headers":{},"to":"shop"}`).MessageID
 	require.Equal(t, `{"price": 19.90}`, string(s.stored(again).Payload))
 	require.Empty(t, strings.Trim(string(s.stored(again).Headers), "{}"))
-	family := func(of eventstore.MessageID, query string) (list []string) {
+	family := func(of domain.MessageID, query string) (list []string) {
 		lineage := read[api.Lineage](s.must(http.StatusOK, http.MethodGet, "/v1/messages/"+of.String()+"/lineage"+query, ""))
 		require.Equal(t, origin, lineage.OriginMessageID)
 		for _, m := range lineage.Messages {
@@ -75,7 +75,7 @@ func TestG6Correction(t *testing.T) {
 		"0 shop ", "1 orders link", "2 orders correction", "3 shop correction", "4 orders link", "4 mails link", "4 books link",
 		"1 mails link", "1 books link",
 	}
-	for _, member := range []eventstore.MessageID{origin, dead, id, again} {
+	for _, member := range []domain.MessageID{origin, dead, id, again} {
 		require.ElementsMatch(t, want, family(member, ""))
 	}
 	require.ElementsMatch(t, []string{"0 shop ", "1 orders link …", "1 mails link", "1 books link"}, family(origin, "?limit=3"))
@@ -129,25 +129,25 @@ func TestCorrectionRefusals(t *testing.T) {
 	waiting := s.publish("full", `{"payload":1}`)
 	s.publish("q", `{"payload":1}`)
 	dead := s.reject("q")
-	refusal := func(s site, queue string, id eventstore.MessageID, body string) eventstore.Code {
+	refusal := func(s site, queue string, id domain.MessageID, body string) domain.Code {
 		return s.call(http.MethodPost, correctPath(queue, id), body).problem().Code
 	}
-	for body, code := range map[string]eventstore.Code{
-		`{}`:                                     eventstore.InvalidRequest,
-		`{"payload":1,"payloadBase64":""}`:       eventstore.InvalidField,
-		`{"headers":[]}`:                         eventstore.InvalidField,
-		`{"payload":1,"to":""}`:                  eventstore.InvalidField,
-		`{"payload":1,"to":"stream","ttl":"1h"}`: eventstore.InvalidField,
-		`{"payload":1,"to":"none"}`:              eventstore.ChannelNotFound,
-		`{"payload":1,"to":"nowhere"}`:           eventstore.Unroutable,
-		`{"payload":1,"to":"closed"}`:            eventstore.ProducerRefused,
-		`{"payload":1,"to":"full"}`:              eventstore.QueueFull,
+	for body, code := range map[string]domain.Code{
+		`{}`:                                     domain.InvalidRequest,
+		`{"payload":1,"payloadBase64":""}`:       domain.InvalidField,
+		`{"headers":[]}`:                         domain.InvalidField,
+		`{"payload":1,"to":""}`:                  domain.InvalidField,
+		`{"payload":1,"to":"stream","ttl":"1h"}`: domain.InvalidField,
+		`{"payload":1,"to":"none"}`:              domain.ChannelNotFound,
+		`{"payload":1,"to":"nowhere"}`:           domain.Unroutable,
+		`{"payload":1,"to":"closed"}`:            domain.ProducerRefused,
+		`{"payload":1,"to":"full"}`:              domain.QueueFull,
 	} {
 		require.Equal(t, code, refusal(s, "q", dead, body), body)
 	}
-	require.Equal(t, eventstore.PayloadTooLarge, refusal(s, "q", dead, `{"payload":"`+strings.Repeat("x", 1<<20)+`"}`))
-	require.Equal(t, eventstore.MessageNotDead, refusal(s, "full", waiting, `{"payload":2}`))
-	require.Equal(t, eventstore.MessageNotDead, refusal(s, "full", dead, `{"payload":2}`))
+	require.Equal(t, domain.PayloadTooLarge, refusal(s, "q", dead, `{"payload":"`+strings.Repeat("x", 1<<20)+`"}`))
+	require.Equal(t, domain.MessageNotDead, refusal(s, "full", waiting, `{"payload":2}`))
+	require.Equal(t, domain.MessageNotDead, refusal(s, "full", dead, `{"payload":2}`))
 	require.Equal(t, api.Forbidden, refusal(s.user("recovers", "application", may("q", "recover")), "q", dead, `{"payload":2}`))
 	both := s.user("both", "application", may("q", "recover", "publish"))
 	require.Equal(t, api.Forbidden, refusal(both, "q", dead, `{"payload":2,"to":"stream"}`))
@@ -161,7 +161,7 @@ func TestErasureReachesCorrections_Long(t *testing.T) {
 	t.Parallel()
 	s := setupShop(t)
 	for chosen := range 3 {
-		versions := []eventstore.MessageID{s.publish("shop", `{"payload":"Ann Müler"}`)}
+		versions := []domain.MessageID{s.publish("shop", `{"payload":"Ann Müler"}`)}
 		versions = append(versions, s.correct("orders", s.reject("orders"), `{"payload":"Ann Muller"}`).MessageID)
 		versions = append(versions, s.correct("orders", s.reject("orders"), `{"payload":"Ann Müller"}`).MessageID)
 		s.must(http.StatusOK, http.MethodPost, "/v1/erase", fmt.Sprintf(`{"messageIds":[%d]}`, versions[chosen]))
@@ -188,5 +188,5 @@ func TestContentTypeOfACorrection(t *testing.T) {
 	} {
 		require.Equal(t, step[1], s.stored(s.correct("q", s.reject("q"), step[0]).MessageID).ContentType, step[0])
 	}
-	require.Equal(t, eventstore.MessageNotDead, s.call(http.MethodPost, correctPath("q", 1<<40), `{"payloadBase64":"ew=="}`).problem().Code)
+	require.Equal(t, domain.MessageNotDead, s.call(http.MethodPost, correctPath("q", 1<<40), `{"payloadBase64":"ew=="}`).problem().Code)
 }

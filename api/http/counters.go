@@ -5,7 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -55,7 +55,7 @@ func counterValuesOf(c *queries.ChannelStatus, t queries.Totals) counterValues {
 
 // addStreamDeliveries completes the totals with this broker's own counts, because the log does not record deliveries
 // from streams.
-func (s *server) addStreamDeliveries(channels []queries.ChannelStatus, totals map[eventstore.ChannelID]queries.Totals) {
+func (s *server) addStreamDeliveries(channels []queries.ChannelStatus, totals map[domain.ChannelID]queries.Totals) {
 	for i := range channels {
 		if c := &channels[i]; c.Kind == spec.Stream && s.Delivered != nil {
 			t := totals[c.ID]
@@ -116,8 +116,8 @@ var (
 // the broker started.
 type channelCounters struct {
 	started        time.Time
-	previousTotals map[eventstore.ChannelID]counterValues // previous totals of the channels beyond the cardinality limit
-	overflowTotals map[string]*counterValues              // sums for the channels beyond the cardinality limit, by channel kind
+	previousTotals map[domain.ChannelID]counterValues // previous totals of the channels beyond the cardinality limit
+	overflowTotals map[string]*counterValues          // sums for the channels beyond the cardinality limit, by channel kind
 }
 
 func newChannelCounters() *channelCounters {
@@ -125,9 +125,9 @@ func newChannelCounters() *channelCounters {
 }
 
 // metrics returns the Prometheus counters of the channels, which must be sorted by id.
-func (k *channelCounters) metrics(channels []queries.ChannelStatus, totals map[eventstore.ChannelID]queries.Totals) (list []prometheus.Metric) {
+func (k *channelCounters) metrics(channels []queries.ChannelStatus, totals map[domain.ChannelID]queries.Totals) (list []prometheus.Metric) {
 	count := map[string]int{}
-	beyond := map[eventstore.ChannelID]counterValues{}
+	beyond := map[domain.ChannelID]counterValues{}
 	for i := range channels {
 		c := &channels[i]
 		now := counterValuesOf(c, totals[c.ID])

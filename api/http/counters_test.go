@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -18,11 +18,11 @@ import (
 // The shared counter of the queues beyond the cardinality limit never decreases, whatever happens to them.
 func TestCounterOfOthersOnlyGrows(t *testing.T) {
 	t.Parallel()
-	k, totals := newChannelCounters(), map[eventstore.ChannelID]queries.Totals{}
+	k, totals := newChannelCounters(), map[domain.ChannelID]queries.Totals{}
 	channels := make([]queries.ChannelStatus, maxSeriesPerMetric+3)
 	for i := range channels {
 		c := &channels[i]
-		c.ID, c.Name, c.Kind = eventstore.ChannelID(i), fmt.Sprint("q", i), spec.Queue
+		c.ID, c.Name, c.Kind = domain.ChannelID(i), fmt.Sprint("q", i), spec.Queue
 		totals[c.ID] = queries.Totals{Acked: 10}
 	}
 	channels[maxSeriesPerMetric+2].DeclaredAt = k.started.Add(time.Second)

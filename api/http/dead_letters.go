@@ -15,6 +15,7 @@ import (
 	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/eventstore/spec"
 	"leat/queries"
@@ -117,7 +118,7 @@ func (s *server) groupDeadLetters(c *call) (err error) {
 
 // narrowToGroupOf makes a filter select the group of one dead letter.
 func (s *server) narrowToGroupOf(c *call, messageID string, filter *queries.DeadLetterGroupsFilter) error {
-	id, err := eventstore.ParseMessageID(messageID)
+	id, err := domain.ParseMessageID(messageID)
 	if err != nil {
 		return invalidFieldError("like", "must be a message id")
 	}
@@ -132,10 +133,10 @@ func (s *server) narrowToGroupOf(c *call, messageID string, filter *queries.Dead
 		return err
 	}
 	if filter.Queue != "" && filter.Queue != m.Channel {
-		return eventstore.NewError(eventstore.MessageNotFound, "Queue %s has no message %d.", filter.Queue, id)
+		return domain.NewError(domain.MessageNotFound, "Queue %s has no message %d.", filter.Queue, id)
 	}
 	if m.State != queries.Dead {
-		return eventstore.NewError(eventstore.MessageNotDead, "Message %d is no dead letter: its state is %s.", id, stateName(m.State))
+		return domain.NewError(domain.MessageNotDead, "Message %d is no dead letter: its state is %s.", id, stateName(m.State))
 	}
 	filter.Queue = m.Channel
 	filter.Reason = m.Reason
@@ -271,7 +272,7 @@ func (s *server) correctionContentType(c *call, req *commands.CorrectRequest) (s
 	}
 	dead, err := s.Queries.Message(c.ctx(), req.ID)
 	switch {
-	case errors.Is(err, &eventstore.Error{Code: eventstore.MessageNotFound}): // leave it to the correction command, whose error is more specific
+	case errors.Is(err, &domain.Error{Code: domain.MessageNotFound}): // leave it to the correction command, whose error is more specific
 		return spec.ContentBytes, nil
 	case err != nil:
 		return "", err
@@ -307,7 +308,7 @@ func (s *server) purgeDeadLetters(c *call) error {
 
 // deadLetterSelection builds the dead-letter selection from a request's ids, filter or "all" flag. It rejects a filter whose
 // reason is present but empty, which would select more than the caller meant.
-func (c *call) deadLetterSelection(ids []eventstore.MessageID, filter *api.DeadLettersFilter, all bool) (commands.DeadLetters, error) {
+func (c *call) deadLetterSelection(ids []domain.MessageID, filter *api.DeadLettersFilter, all bool) (commands.DeadLetters, error) {
 	d := commands.DeadLetters{Queue: c.nameParam(), Actor: c.actor, IDs: ids, All: all}
 	if filter != nil {
 		d.Filter = &commands.DeadLettersFilter{

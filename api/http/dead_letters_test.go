@@ -11,13 +11,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // makeDead publishes n messages with a key to q, and makes them dead letters.
-func (s site) makeDead(key string, n int) []eventstore.MessageID {
+func (s site) makeDead(key string, n int) []domain.MessageID {
 	s.t.Helper()
-	var ids []eventstore.MessageID
+	var ids []domain.MessageID
 	for range n {
 		ids = append(ids, s.publish("q", `{"routingKey":"`+key+`","payload":1}`))
 	}
@@ -55,10 +55,10 @@ func TestRecoverDeadLetters(t *testing.T) {
 
 	res := s.recover(fmt.Sprintf(`{"ids":[%d,%d,999999]}`, ids[0], ids[0]))
 	require.EqualValues(t, 1, res.Recovered)
-	require.Equal(t, eventstore.MessageNotFound, res.Failed[0].Code)
+	require.Equal(t, domain.MessageNotFound, res.Failed[0].Code)
 	require.EqualValues(t, 999999, res.Failed[0].ID)
 	require.NotZero(t, res.Position)
-	require.Equal(t, eventstore.MessageNotDead, s.recover(fmt.Sprintf(`{"ids":[%d]}`, ids[0])).Failed[0].Code)
+	require.Equal(t, domain.MessageNotDead, s.recover(fmt.Sprintf(`{"ids":[%d]}`, ids[0])).Failed[0].Code)
 
 	require.Zero(t, s.recover(`{"filter":{"reason":"expired"}}`).Recovered)
 	require.Zero(t, s.recover(`{"filter":{"diedBefore":"2020-01-01T00:00:00Z"}}`).Recovered)
@@ -164,7 +164,7 @@ func TestDeadLetterGroups(t *testing.T) {
 	for query, field := range map[string]string{"by=x": "by", "reason=bad": "reason", "detail=%00": "detail", "limit=0": "limit", "diedAfter=x": "diedAfter"} {
 		require.Equal(t, field, admin.must(http.StatusUnprocessableEntity, http.MethodGet, "/v1/dead-letters?"+query, "").problem().Errors[0].Field)
 	}
-	require.Equal(t, eventstore.ChannelNotFound, admin.must(http.StatusNotFound, http.MethodGet, "/v1/dead-letters?channel=no", "").problem().Code)
+	require.Equal(t, domain.ChannelNotFound, admin.must(http.StatusNotFound, http.MethodGet, "/v1/dead-letters?channel=no", "").problem().Code)
 }
 
 // Failure reasons that differ only in embedded values form one group of dead letters, and the group's text works as a
@@ -222,7 +222,7 @@ func TestDeadLetterCauses(t *testing.T) {
 		`452 for <*any>. At 9:<*any>, 5% of C:\_`:    {`452 for e@c.org. At 9:01, 5% of C:\_`, `452 for f@c.org. At 9:02, 5% of C:\_`},
 		`select <*any> of job <*any> ended with 137`: {`select * of job 1 ended with 137`, `select * of job 0b7e6f0a-1c2d-4e5f-8a9b-0c1d2e3f4a5b ended with 137`},
 	}
-	causeOf := map[eventstore.MessageID]string{}
+	causeOf := map[domain.MessageID]string{}
 	for cause, reasons := range want {
 		for _, reason := range reasons {
 			causeOf[s.publish("q", `{"payload":1}`)] = cause
@@ -268,24 +268,24 @@ func TestRecoverRefusals(t *testing.T) {
 	many := strings.Repeat("7,", 1000) + "7"
 	for _, verb := range []string{"recover", "purge"} {
 		for body, want := range map[string]struct {
-			code  eventstore.Code
+			code  domain.Code
 			field string
 		}{
-			`{}`:                             {eventstore.InvalidRequest, ""},
-			`{"all":true,"ids":[1]}`:         {eventstore.InvalidRequest, ""},
-			`{"all":false}`:                  {eventstore.InvalidRequest, ""},
-			`{"ids":[]}`:                     {eventstore.BatchEmpty, ""},
-			`{"ids":[` + many + `]}`:         {eventstore.BatchTooLarge, ""},
-			`{"ids":["1"]}`:                  {eventstore.InvalidField, "ids"},
-			`{"ids":[0]}`:                    {eventstore.InvalidField, "ids"},
-			`{"ids":[1.5]}`:                  {eventstore.InvalidField, "ids"},
-			`{"ids":[9223372036854775808]}`:  {eventstore.InvalidField, "ids"},
-			`{"filter":{}}`:                  {eventstore.InvalidField, "filter"},
-			`{"filter":{"reason":"bad"}}`:    {eventstore.InvalidField, "filter.reason"},
-			`{"filter":{"reason":""}}`:       {eventstore.InvalidField, "filter.reason"},
-			`{"filter":{"detail":"\u0000"}}`: {eventstore.InvalidField, "filter.detail"},
-			`{"filter":{"diedAfter":"x"}}`:   {eventstore.InvalidField, "filter.diedAfter"},
-			`{"filter":{"key":"k"}}`:         {eventstore.UnknownField, "filter.key"},
+			`{}`:                             {domain.InvalidRequest, ""},
+			`{"all":true,"ids":[1]}`:         {domain.InvalidRequest, ""},
+			`{"all":false}`:                  {domain.InvalidRequest, ""},
+			`{"ids":[]}`:                     {domain.BatchEmpty, ""},
+			`{"ids":[` + many + `]}`:         {domain.BatchTooLarge, ""},
+			`{"ids":["1"]}`:                  {domain.InvalidField, "ids"},
+			`{"ids":[0]}`:                    {domain.InvalidField, "ids"},
+			`{"ids":[1.5]}`:                  {domain.InvalidField, "ids"},
+			`{"ids":[9223372036854775808]}`:  {domain.InvalidField, "ids"},
+			`{"filter":{}}`:                  {domain.InvalidField, "filter"},
+			`{"filter":{"reason":"bad"}}`:    {domain.InvalidField, "filter.reason"},
+			`{"filter":{"reason":""}}`:       {domain.InvalidField, "filter.reason"},
+			`{"filter":{"detail":"\u0000"}}`: {domain.InvalidField, "filter.detail"},
+			`{"filter":{"diedAfter":"x"}}`:   {domain.InvalidField, "filter.diedAfter"},
+			`{"filter":{"key":"k"}}`:         {domain.UnknownField, "filter.key"},
 		} {
 			p := s.call(http.MethodPost, "/v1/queues/q/dead-letters/"+verb, body).problem()
 			require.Equal(t, want.code, p.Code, "%s %s", verb, body)
@@ -293,11 +293,11 @@ func TestRecoverRefusals(t *testing.T) {
 				require.Equal(t, want.field, p.Errors[0].Field, "%s %s", verb, body)
 			}
 		}
-		require.Equal(t, eventstore.ChannelNotFound,
+		require.Equal(t, domain.ChannelNotFound,
 			s.call(http.MethodPost, "/v1/queues/no/dead-letters/"+verb, `{"all":true}`).problem().Code)
 	}
 	no := s.call(http.MethodPost, "/v1/queues/q/dead-letters/recover", `{"all":true,"to":"no"}`).problem()
-	require.Equal(t, eventstore.ChannelNotFound, no.Code)
+	require.Equal(t, domain.ChannelNotFound, no.Code)
 	require.Equal(t, "to", no.Errors[0].Field)
 	require.Equal(t, "to", s.call(http.MethodPost, "/v1/queues/q/dead-letters/recover", `{"all":true,"to":""}`).problem().Errors[0].Field)
 	require.Equal(t, "ttl", s.call(http.MethodPost, "/v1/queues/q/dead-letters/recover", `{"all":true,"ttl":"-1s"}`).problem().Errors[0].Field)

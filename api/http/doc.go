@@ -44,7 +44,7 @@
 // # Failure handling
 //
 // A panic in a handler is logged with its stack, and the client gets status 500. Every refusal is logged with the
-// request's id, code and detail, at a bounded rate (TestRefusalsAreLogged). An error that is not an *eventstore.Error
+// request's id, code and detail, at a bounded rate (TestRefusalsAreLogged). An error that is not an *domain.Error
 // becomes status 500. Its text is in the log, and not in the response. If an NDJSON response cannot continue, its last
 // line is {"error": Problem}. Without such a line, the response is complete.
 //

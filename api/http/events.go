@@ -8,6 +8,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/queries"
 )
@@ -71,7 +72,7 @@ func (s *server) listEvents(c *call) error {
 	if f != nil {
 		return s.streamAllEvents(c, f, filter)
 	}
-	var settled eventstore.Position
+	var settled domain.Position
 	if filter.Follow {
 		if settled, err = s.Queries.Settled(c.ctx()); err != nil {
 			return err
@@ -104,7 +105,7 @@ func eventsFilter(c *call, f eventFraming, most int64) (filter queries.EventsFil
 		Until:      q.time("until"),
 		Channel:    q.nonEmptyText("channel"),
 		Kinds:      parseEventKinds(q),
-		MessageID:  eventstore.MessageID(q.position("messageId")),
+		MessageID:  domain.MessageID(q.position("messageId")),
 		Actor:      q.nonEmptyText("actor"),
 		RoutingKey: q.optionalText("routingKey"),
 		DedupID:    q.nonEmptyText("dedupId"),
@@ -119,7 +120,7 @@ func eventsFilter(c *call, f eventFraming, most int64) (filter queries.EventsFil
 		WithArchive:    true,
 	}
 	if id := c.r.Header.Get("Last-Event-ID"); id != "" && f == (sse{}) {
-		last, err := eventstore.ParsePosition(id)
+		last, err := domain.ParsePosition(id)
 		if err != nil {
 			q.addError("Last-Event-ID", "must be a position of the log")
 		}
@@ -160,7 +161,7 @@ func eventKindNames() string {
 	return strings.Join(names, ", ")
 }
 
-func parseEventKinds(q *queryValues) (list []eventstore.Kind) {
+func parseEventKinds(q *queryValues) (list []domain.Kind) {
 	if !q.has("kind") {
 		return nil
 	}
@@ -211,7 +212,7 @@ func eventWithoutContent(e *queries.Event) api.Event {
 		event.Priority = new(int(*e.Priority))
 	}
 	for _, r := range e.MessageRanges {
-		event.Ranges = append(event.Ranges, [2]eventstore.MessageID{r.First, r.Last})
+		event.Ranges = append(event.Ranges, [2]domain.MessageID{r.First, r.Last})
 	}
 	return event
 }
@@ -225,7 +226,7 @@ func EventOf(e *queries.Event) api.Event {
 		if event.Priority == nil {
 			event.Priority = new(0)
 		}
-		event.Messages = []eventstore.MessageID{eventstore.MessageID(e.Position)}
+		event.Messages = []domain.MessageID{domain.MessageID(e.Position)}
 		event.Content = publishedContent(e)
 	}
 	return event

@@ -5,6 +5,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 var sinceParameter = queryParameter[int64]("since", "size of an older checkpoint; the response then has a consistency proof")
@@ -80,8 +81,8 @@ func (s *server) getProof(c *call) error {
 var listLogSegmentsDoc = operation{
 	id: "listLogSegments", summary: "List the hashes and salts of the seals in a range of the log; leat archive stores them",
 	query: []parameter{
-		queryParameter[eventstore.Position]("from", "first position; required"),
-		queryParameter[eventstore.Position]("to", "last position; required"),
+		queryParameter[domain.Position]("from", "first position; required"),
+		queryParameter[domain.Position]("to", "last position; required"),
 	},
 	responses: okResponses[api.LogSegments]("The first segments of the range. Continue after the last one until the list is empty."),
 }

@@ -12,6 +12,7 @@ import (
 	"leat/api/access"
 	"leat/api/spreadsheet"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 	"leat/queries"
 )
@@ -45,9 +46,9 @@ func (s *server) findMessages(c *call) error {
 	}
 	if channels != nil && len(channels) == 0 {
 		if wire.Channels == "" {
-			return eventstore.NewError(api.Forbidden, "The user %s may read no channel.", c.identity.User)
+			return domain.NewError(api.Forbidden, "The user %s may read no channel.", c.identity.User)
 		}
-		return eventstore.NewError(eventstore.ChannelNotFound, "No channel that you may read has a name that matches %q.", wire.Channels)
+		return domain.NewError(domain.ChannelNotFound, "No channel that you may read has a name that matches %q.", wire.Channels)
 	}
 	if err := s.authorize(c, access.Read, names...); err != nil { // the search ends if one of these rights is taken away
 		return err
@@ -100,7 +101,7 @@ func readingOnAfter(ctx context.Context, c *call, progress func(queries.Found)) 
 	}
 }
 
-func findFilterOf(r *api.FindRequest, channels []eventstore.ChannelID) queries.FindFilter {
+func findFilterOf(r *api.FindRequest, channels []domain.ChannelID) queries.FindFilter {
 	return queries.FindFilter{
 		Channels: channels, Text: r.Text, RoutingKey: r.RoutingKey, DedupID: r.DedupID, Content: queries.Content{Headers: r.Headers, Payload: r.Payload},
 		From: r.From, To: r.To, BeforeID: r.BeforeID, Limit: r.Limit, AcrossGaps: r.AcrossGaps,
@@ -111,7 +112,7 @@ func findFilterOf(r *api.FindRequest, channels []eventstore.ChannelID) queries.F
 
 // permittedChannels returns the ids and names of the channels that match a pattern and on which the caller has one of the
 // rights. A name repeats if its channel was recreated. To signal "all channels", it returns nil ids and one empty name.
-func (s *server) permittedChannels(c *call, need access.Right, text string) (ids []eventstore.ChannelID, names []string, err error) {
+func (s *server) permittedChannels(c *call, need access.Right, text string) (ids []domain.ChannelID, names []string, err error) {
 	if text == "" && s.Access.Check(c.identity, need, "") == nil {
 		return nil, []string{""}, nil
 	}
@@ -125,7 +126,7 @@ func (s *server) permittedChannels(c *call, need access.Right, text string) (ids
 	if err != nil {
 		return nil, nil, err
 	}
-	ids = []eventstore.ChannelID{}
+	ids = []domain.ChannelID{}
 	for _, channel := range channels {
 		if pattern.Match(channel.Name) && s.Access.Check(c.identity, need, channel.Name) == nil {
 			ids = append(ids, channel.ID)

@@ -8,11 +8,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // awaited checks once whether a message and all that it caused are processed, and asserts the outcome and summary.
-func (s site) awaited(id eventstore.MessageID, outcome, summary string) api.Flow {
+func (s site) awaited(id domain.MessageID, outcome, summary string) api.Flow {
 	s.t.Helper()
 	flow := s.flow(id, "wait=1ms")
 	require.Equal(s.t, outcome, flow.Outcome, flow.Summary)

@@ -7,20 +7,20 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const rejection = `,"action":"deadLetter","reason":"no account","errorClass":"Ledger"`
 
 // rejected publishes a message with the queue's name as its key, and lets it fail.
-func (s site) rejected(queue string) eventstore.MessageID {
+func (s site) rejected(queue string) domain.MessageID {
 	id := s.publish(queue, `{"payload":1,"routingKey":"`+queue+`"}`)
 	s.settleNext(queue, 1, "nack", rejection)
 	return id
 }
 
 // forwarded returns what the lineage and the flow, which must agree, say about the forward of a message.
-func (s site) forwarded(id eventstore.MessageID) *api.Forwarded {
+func (s site) forwarded(id domain.MessageID) *api.Forwarded {
 	s.t.Helper()
 	alone := s.flow(id, "limit=1").Messages[0]
 	for _, m := range read[api.Lineage](s.must(200, "GET", fmt.Sprintf("/v1/messages/%d/lineage", id), "")).Messages {

@@ -17,6 +17,7 @@ import (
 	"leat/api"
 	"leat/api/internal/alerts"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -389,7 +390,7 @@ type gaugeSamples struct {
 // succeededOrLog reports whether a query's error is nil. It logs any error except the expected one during a rebuild of the
 // views.
 func (r *gaugeSamples) succeededOrLog(err error) bool {
-	if err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
+	if err != nil && !errors.Is(err, &domain.Error{Code: domain.ViewsRebuilding}) {
 		r.logger.Warn("read metrics from the database", "error", err)
 	}
 	return err == nil

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // copyOnce appends the event of copying a message from one channel to another.
@@ -33,7 +33,7 @@ func TestG6LineageOverHTTP(t *testing.T) {
 	s.declare("source", "")
 	s.declare("target", "")
 	origin := s.publish("source", `{"payload":{"a": 1},"routingKey":"k","headers":{"one":1}}`)
-	var copied eventstore.MessageID
+	var copied domain.MessageID
 	require.NoError(t, s.pool.QueryRow(t.Context(), copyOnce, origin).Scan(&copied))
 	_, err := s.pool.Exec(t.Context(), `
 		insert into leat.events (kind, channel_id, message_ids, message_ranges, data)
@@ -48,14 +48,14 @@ func TestG6LineageOverHTTP(t *testing.T) {
 		loadContract(t, s).check(http.MethodGet, path, r)
 		return r
 	}
-	for _, id := range []eventstore.MessageID{origin, copied} {
+	for _, id := range []domain.MessageID{origin, copied} {
 		path := "/v1/messages/" + id.String()
 		family := read[api.Lineage](get(path + "/lineage"))
-		require.Equal(t, []eventstore.MessageID{id, origin}, []eventstore.MessageID{family.MessageID, family.OriginMessageID})
+		require.Equal(t, []domain.MessageID{id, origin}, []domain.MessageID{family.MessageID, family.OriginMessageID})
 		require.False(t, family.Truncated)
 		require.Len(t, family.Messages, 2)
 		first, second := family.Messages[0], family.Messages[1]
-		require.Equal(t, []any{origin, eventstore.MessageID(0), 0, "source", ""}, []any{first.MessageID, first.ParentMessageID, first.Depth, first.Channel, first.Cause})
+		require.Equal(t, []any{origin, domain.MessageID(0), 0, "source", ""}, []any{first.MessageID, first.ParentMessageID, first.Depth, first.Channel, first.Cause})
 		require.Equal(t, []any{copied, origin, 1, "target", "deadLetter", "dead", "k"},
 			[]any{second.MessageID, second.ParentMessageID, second.Depth, second.Channel, second.Cause, second.State, second.RoutingKey})
 		require.JSONEq(t, `{"reason":"circuit_open"}`, string(second.Events[1].Data))
@@ -73,10 +73,10 @@ func TestG6LineageOverHTTP(t *testing.T) {
 
 	page := get("/v1/events?kind=message.dead_lettered&messageId=" + copied.String())
 	event := read[api.EventPage](page).Events[0]
-	require.Equal(t, [][2]eventstore.MessageID{{copied, copied}, {copied + 100, copied + 199}}, event.Ranges)
+	require.Equal(t, [][2]domain.MessageID{{copied, copied}, {copied + 100, copied + 199}}, event.Ranges)
 	require.Contains(t, string(page.body), `"messageRanges":[[`)
 	copies := read[api.EventPage](get("/v1/events?kind=message.copied&channel=target")).Events
-	require.Equal(t, []eventstore.MessageID{origin}, copies[0].Origins)
+	require.Equal(t, []domain.MessageID{origin}, copies[0].Origins)
 	require.JSONEq(t, `{"more":2}`, string(copies[0].Headers))
 	// This position belongs to an event without a message.
 	s.must(http.StatusNotFound, http.MethodGet, "/v1/messages/"+event.Position.String()+"/lineage", "").problem()

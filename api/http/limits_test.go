@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // A channel with limits refuses publishes with 429 or 403. It shows how much of the limit is used.
@@ -20,7 +20,7 @@ func TestLimits(t *testing.T) {
 	publish := func(status int, query, body string, headers ...header) reply {
 		return s.must(status, http.MethodPost, "/v1/channels/q/messages"+query, body, headers...)
 	}
-	require.Equal(t, eventstore.ProducerRefused, publish(http.StatusForbidden, "", `{"messages":[{"payload":1}]}`).problem().Code)
+	require.Equal(t, domain.ProducerRefused, publish(http.StatusForbidden, "", `{"messages":[{"payload":1}]}`).problem().Code)
 	publish(http.StatusCreated, "", `{"messages":[{"payload":1},{"payload":2},{"payload":3}]}`, shop)
 	got := read[api.Channel](s.must(http.StatusOK, http.MethodGet, "/v1/channels/q", ""))
 	require.InDelta(t, 0.75, *got.Counts.Full, 0.001)
@@ -29,17 +29,17 @@ func TestLimits(t *testing.T) {
 
 	r := publish(http.StatusTooManyRequests, "", `{"messages":[{"payload":4},{"payload":5}]}`, shop)
 	require.Equal(t, "The queue q is full.", r.problem().Detail)
-	require.Equal(t, eventstore.QueueFull, r.problem().Code)
+	require.Equal(t, domain.QueueFull, r.problem().Code)
 	require.Equal(t, "1", r.header.Get("Retry-After"))
 	results := read[api.PublishResult](publish(http.StatusCreated, "?partial=true", `{"messages":[{"payload":4},{"payload":5}]}`, shop))
 	require.Nil(t, results.Messages[0].Error)
-	require.Equal(t, eventstore.QueueFull, results.Messages[1].Error.Code)
+	require.Equal(t, domain.QueueFull, results.Messages[1].Error.Code)
 	require.EqualValues(t, 1, read[api.Status](s.must(http.StatusOK, http.MethodGet, "/v1/status", "")).FullQueues)
 
 	s.must(http.StatusOK, http.MethodPatch, "/v1/channels/q", `{"policy":{"publishRate":0.001,"limit":{"messages":0}}}`)
 	publish(http.StatusCreated, "", `{"messages":[{"payload":6}]}`, shop)
 	r = publish(http.StatusTooManyRequests, "", `{"messages":[{"payload":7}]}`, shop)
-	require.Equal(t, eventstore.RateExceeded, r.problem().Code)
+	require.Equal(t, domain.RateExceeded, r.problem().Code)
 	seconds, err := strconv.Atoi(r.header.Get("Retry-After"))
 	require.NoError(t, err)
 	require.Positive(t, seconds)

@@ -8,7 +8,7 @@ import (
 	"leat/api/internal/entry"
 	"leat/api/internal/strict"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -158,11 +158,11 @@ func (s *server) authorizedLink(c *call, need access.Right) (queries.Link, error
 }
 
 // linkIDParam reads the {id} of the path. For text that is not an id, the error is link_not_found.
-func linkIDParam(c *call) (eventstore.LinkID, error) {
+func linkIDParam(c *call) (domain.LinkID, error) {
 	text := c.pathParam("id")
-	id, err := eventstore.ParseLinkID(text)
+	id, err := domain.ParseLinkID(text)
 	if err != nil {
-		return 0, eventstore.NewError(eventstore.LinkNotFound, "There is no link %q.", text)
+		return 0, domain.NewError(domain.LinkNotFound, "There is no link %q.", text)
 	}
 	return id, nil
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestLinks(t *testing.T) {
@@ -33,18 +33,18 @@ func TestLinks(t *testing.T) {
 	require.Equal(t, link, read[api.Link](declare(http.StatusOK, `{"source":"e","target":"q","match":{"pattern":"a.#"}}`)))
 
 	for body, want := range map[string]api.ProblemItem{
-		`{"source":"e","target":"q","match":{"pattern":"a.#"},"rewriteKey":"x"}`: {Code: eventstore.LinkConflict, Field: "rewriteKey"},
-		`{"source":"e","target":"q","match":{"pattern":"a.#"},"enabled":false}`:  {Code: eventstore.LinkConflict, Field: "enabled"},
-		`{"source":"e","target":"q","match":{"type":"all"}}`:                     {Code: eventstore.InvalidField, Field: "match.type"},
-		`{"source":"e","target":"q"}`:                                            {Code: eventstore.InvalidField, Field: "match.pattern"},
-		`{"source":"e","target":"q","match":{"pattern":7}}`:                      {Code: eventstore.InvalidField, Field: "match.pattern"},
-		`{"source":"e","target":"q","match":{"pattren":"x"}}`:                    {Code: eventstore.UnknownField, Field: "match.pattren"},
-		`{"source":"q","target":"e"}`:                                            {Code: eventstore.LinkCycle, Field: "target"},
-		`{"source":"q","target":"q"}`:                                            {Code: eventstore.LinkCycle, Field: "target"},
-		`{"source":"q","target":"f"}`:                                            {Code: eventstore.OrderLost, Field: "target"},
-		`{"source":"q","target":"nope"}`:                                         {Code: eventstore.ChannelNotFound, Field: "target"},
-		`{"source":"nope","target":"q"}`:                                         {Code: eventstore.ChannelNotFound, Field: "source"},
-		`{"target":"q"}`:                                                         {Code: eventstore.InvalidField, Field: "source"},
+		`{"source":"e","target":"q","match":{"pattern":"a.#"},"rewriteKey":"x"}`: {Code: domain.LinkConflict, Field: "rewriteKey"},
+		`{"source":"e","target":"q","match":{"pattern":"a.#"},"enabled":false}`:  {Code: domain.LinkConflict, Field: "enabled"},
+		`{"source":"e","target":"q","match":{"type":"all"}}`:                     {Code: domain.InvalidField, Field: "match.type"},
+		`{"source":"e","target":"q"}`:                                            {Code: domain.InvalidField, Field: "match.pattern"},
+		`{"source":"e","target":"q","match":{"pattern":7}}`:                      {Code: domain.InvalidField, Field: "match.pattern"},
+		`{"source":"e","target":"q","match":{"pattren":"x"}}`:                    {Code: domain.UnknownField, Field: "match.pattren"},
+		`{"source":"q","target":"e"}`:                                            {Code: domain.LinkCycle, Field: "target"},
+		`{"source":"q","target":"q"}`:                                            {Code: domain.LinkCycle, Field: "target"},
+		`{"source":"q","target":"f"}`:                                            {Code: domain.OrderLost, Field: "target"},
+		`{"source":"q","target":"nope"}`:                                         {Code: domain.ChannelNotFound, Field: "target"},
+		`{"source":"nope","target":"q"}`:                                         {Code: domain.ChannelNotFound, Field: "source"},
+		`{"target":"q"}`:                                                         {Code: domain.InvalidField, Field: "source"},
 	} {
 		r := s.call(http.MethodPut, "/v1/links", body)
 		p := r.problem()
@@ -65,9 +65,9 @@ func TestLinks(t *testing.T) {
 		require.Equal(t, "rewriteKey", p.Errors[0].Field, body)
 	}
 	for _, bad := range []string{"0", "x", "99999999999", "007"} {
-		require.Equal(t, eventstore.LinkNotFound, s.must(http.StatusNotFound, http.MethodGet, "/v1/links/"+bad, "").problem().Code)
+		require.Equal(t, domain.LinkNotFound, s.must(http.StatusNotFound, http.MethodGet, "/v1/links/"+bad, "").problem().Code)
 	}
-	require.Equal(t, eventstore.ChannelNotFound, s.must(http.StatusNotFound, http.MethodGet, "/v1/links?source=nope", "").problem().Code)
+	require.Equal(t, domain.ChannelNotFound, s.must(http.StatusNotFound, http.MethodGet, "/v1/links?source=nope", "").problem().Code)
 	s.must(http.StatusUnprocessableEntity, http.MethodGet, "/v1/links?source=", "")
 	s.must(http.StatusNoContent, http.MethodDelete, path, "")
 	require.JSONEq(t, `{"links":[]}`, string(s.must(http.StatusOK, http.MethodGet, "/v1/links", "").body))
@@ -87,7 +87,7 @@ func TestExchange(t *testing.T) {
 		{http.MethodGet, "/v1/queues/e/dead-letters", ``},
 	} {
 		p := s.must(http.StatusNotFound, c.method, c.path, c.body).problem()
-		require.Equal(t, eventstore.ChannelNotFound, p.Code)
+		require.Equal(t, domain.ChannelNotFound, p.Code)
 		require.Contains(t, p.Detail, "it is an exchange", c.path)
 	}
 	for body, field := range map[string]string{
@@ -108,7 +108,7 @@ func TestExchange(t *testing.T) {
 	require.Equal(t, "policy.deadLetterTo", p.Errors[0].Field)
 	s.declare("f", `{"mode":"fifo"}`)
 	p = s.must(http.StatusConflict, http.MethodPut, "/v1/channels/x", `{"policy":{"deadLetterTo":"f"}}`).problem()
-	require.Equal(t, eventstore.OrderLost, p.Code)
+	require.Equal(t, domain.OrderLost, p.Code)
 	require.Equal(t, "policy.deadLetterTo", p.Errors[0].Field)
 	require.NotContains(t, p.Detail, "deadLetterTo a FIFO", "the message is a sentence")
 	p = s.must(http.StatusConflict, http.MethodPut, "/v1/channels/e", `{"kind":"exchange","type":"topic"}`).problem()

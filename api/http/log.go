@@ -6,6 +6,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 var getLogDoc = operation{
@@ -65,10 +66,10 @@ var verifyLogDoc = operation{
 func (s *server) verifyLog(c *call) error {
 	var (
 		none   struct{}
-		expect *eventstore.Digest
+		expect *domain.Digest
 	)
 	if c.query.has("expect") {
-		digest, err := eventstore.ParseDigest(c.query.text("expect"))
+		digest, err := domain.ParseDigest(c.query.text("expect"))
 		if err != nil {
 			return invalidFieldError("expect", "must be a digest of 64 hexadecimal digits")
 		}
@@ -88,11 +89,11 @@ func (s *server) verifyLog(c *call) error {
 	return c.respond(http.StatusOK, api.ChainPageOf(page))
 }
 
-func (s *server) chainPointFromCursor(c *call) (eventstore.ChainPoint, error) {
+func (s *server) chainPointFromCursor(c *call) (domain.ChainPoint, error) {
 	if !c.query.has("cursor") {
 		return s.Log.Store.ChainStart(c.ctx())
 	}
-	point, err := eventstore.ParseChainPoint(c.query.text("cursor"))
+	point, err := domain.ParseChainPoint(c.query.text("cursor"))
 	if err != nil {
 		return point, invalidFieldError("cursor", "must be the nextCursor of a page")
 	}
@@ -102,14 +103,14 @@ func (s *server) chainPointFromCursor(c *call) (eventstore.ChainPoint, error) {
 var listLogTransactionsDoc = operation{
 	id: "listLogTransactions", summary: "List the spans of transactions in a range of the log; leat archive stores them",
 	query: []parameter{
-		queryParameter[eventstore.Position]("from", "first position; required"),
-		queryParameter[eventstore.Position]("to", "last position; required"),
+		queryParameter[domain.Position]("from", "first position; required"),
+		queryParameter[domain.Position]("to", "last position; required"),
 	},
 	responses: okResponses[api.LogTransactions]("The spans."),
 }
 
 // positionRange reads the required parameters from and to.
-func positionRange(c *call) (from, to eventstore.Position, err error) {
+func positionRange(c *call) (from, to domain.Position, err error) {
 	from, to = c.query.position("from"), c.query.position("to")
 	if from == 0 {
 		return 0, 0, invalidFieldError("from", "must be a position of the log")
@@ -144,11 +145,11 @@ func (s *server) recordArchivedRange(c *call) error {
 	if err := c.decodeBody(&r); err != nil {
 		return err
 	}
-	file, err := eventstore.ParseDigest(r.SHA256)
+	file, err := domain.ParseDigest(r.SHA256)
 	if err != nil {
 		return invalidFieldError("sha256", "must be 64 hexadecimal digits")
 	}
-	digest, err := eventstore.ParseDigest(r.Digest)
+	digest, err := domain.ParseDigest(r.Digest)
 	if err != nil {
 		return invalidFieldError("digest", "must be 64 hexadecimal digits")
 	}

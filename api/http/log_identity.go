@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"leat/api"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
@@ -51,7 +50,7 @@ func (c *call) checkLogID() (err error) {
 	}
 	if text != "" {
 		if c.requestedLogID, err = domain.ParseLogID(text); err != nil {
-			return eventstore.NewError(eventstore.InvalidRequest, "The log of the request %v.", err)
+			return domain.NewError(domain.InvalidRequest, "The log of the request %v.", err)
 		}
 	}
 	if c.op.id == publishDoc.id {

@@ -11,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
@@ -45,14 +44,14 @@ func requireResponsesNameTheLog(t *testing.T, a site, logA string) {
 	require.EqualValues(t, logA, readFrame[api.SubscribedFrame](t, a.connect("/v1/streams/s/subscribe?log="+logA, nil)).Log)
 	require.EqualValues(t, logA, readFrame[api.ConsumingFrame](t, a.connect("/v1/queues/q/consume", nil)).Log)
 	a.must(200, "PATCH", "/v1/log/identity", `{"name":"production"}`)
-	require.Equal(t, api.LogIdentity{ID: eventstore.LogID(logA), Name: "production"}, read[api.Status](a.must(200, "GET", "/v1/status", "")).Identity)
+	require.Equal(t, api.LogIdentity{ID: domain.LogID(logA), Name: "production"}, read[api.Status](a.must(200, "GET", "/v1/status", "")).Identity)
 }
 
 func requireForeignTokensRefused(t *testing.T, a, b site, deliveries []api.Delivery, logA, logB string) {
 	cursor := "/v1/events?limit=1&cursor=" + url.QueryEscape(read[api.EventPage](a.must(200, "GET", "/v1/events?limit=1", "")).NextCursor)
 	offset := "/ds/s?offset=" + a.must(200, "HEAD", "/ds/s", "").header.Get("Stream-Next-Offset")
 	for _, path := range []string{cursor, offset, "/v1/streams/s/subscribe?from=0&log=" + logA, "/v1/events?from=1&log=" + logA} {
-		require.Equal(t, eventstore.WrongLog, b.must(409, "GET", path, "").problem().Code, path)
+		require.Equal(t, domain.WrongLog, b.must(409, "GET", path, "").problem().Code, path)
 	}
 	for _, path := range []string{cursor, offset} {
 		a.must(200, "GET", path, "")
@@ -63,32 +62,32 @@ func requireForeignTokensRefused(t *testing.T, a, b site, deliveries []api.Deliv
 	require.Equal(t, 1, read[api.SettleResult](b.must(200, "POST", "/v1/queues/q/ack", `{"receipts":`+receipts(deliveries[1])+`}`, header{api.LogHeader: strings.ToUpper(logB)})).Settled)
 }
 
-func requireForeignCausesKept(t *testing.T, b site, cause eventstore.MessageID, logA, logB string) {
-	published := func(r reply) eventstore.MessageID { return read[api.PublishResult](r).Messages[0].MessageID }
-	inSQL := func(query string, args ...any) eventstore.MessageID {
-		id, err := eventstore.ParseMessageID(b.sql(fmt.Sprintf(query, args...)))
+func requireForeignCausesKept(t *testing.T, b site, cause domain.MessageID, logA, logB string) {
+	published := func(r reply) domain.MessageID { return read[api.PublishResult](r).Messages[0].MessageID }
+	inSQL := func(query string, args ...any) domain.MessageID {
+		id, err := domain.ParseMessageID(b.sql(fmt.Sprintf(query, args...)))
 		require.NoError(t, err)
 		return id
 	}
-	ways := map[string]func(log string) eventstore.MessageID{
-		"request header": func(log string) eventstore.MessageID {
+	ways := map[string]func(log string) domain.MessageID{
+		"request header": func(log string) domain.MessageID {
 			return published(b.must(201, "POST", "/v1/channels/q/messages", fmt.Sprintf(`{"messages":[{"payload":1,"headers":{"n":1},"causedBy":[%d]}]}`, cause), header{api.LogHeader: log}))
 		},
-		"raw": func(log string) eventstore.MessageID {
+		"raw": func(log string) domain.MessageID {
 			return published(b.must(201, "POST", "/v1/channels/q/messages", "x",
 				header{"Content-Type": "text/plain", "Leat-Header-N": "1", "Leat-Caused-By": cause.String(), api.LogHeader: log}))
 		},
-		"message header": func(log string) eventstore.MessageID {
+		"message header": func(log string) domain.MessageID {
 			return b.publish("q", fmt.Sprintf(`{"payload":1,"headers":{"n":1,"leat-log":%q},"causedBy":[%d]}`, log, cause))
 		},
-		"leat.publish": func(log string) eventstore.MessageID {
+		"leat.publish": func(log string) domain.MessageID {
 			return inSQL(`select leat.publish('q', '1', headers => '{"n":1,"leat-log":%q}', caused_by => '{%d}')`, log, cause)
 		},
-		"leat.publish_batch": func(log string) eventstore.MessageID {
+		"leat.publish_batch": func(log string) domain.MessageID {
 			return inSQL(`select (leat.publish_batch('q', '{1}'::text[], headers => array['{"n":1,"leat-log":%q}'::jsonb], caused_by => '{%d}'))[1]`, log, cause)
 		},
 	}
-	want, effects := &domain.ForeignCauses{Log: eventstore.LogID(logA), MessageIDs: ids{cause}}, ids{cause}
+	want, effects := &domain.ForeignCauses{Log: domain.LogID(logA), MessageIDs: ids{cause}}, ids{cause}
 	for name, publish := range ways {
 		local, foreign := b.stored(publish(logB)), b.stored(publish(logA))
 		effects = append(effects, local.MessageID)

@@ -9,7 +9,7 @@ import (
 	"leat/api"
 	"leat/api/access"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -138,8 +138,8 @@ func (s *server) retryNow(c *call) error {
 
 // explainNotWaiting adds the message's current state to a message_not_waiting error. If the queue never had the message, it
 // returns message_not_found.
-func (s *server) explainNotWaiting(c *call, id eventstore.MessageID, err error) error {
-	if !errors.Is(err, &eventstore.Error{Code: eventstore.MessageNotWaiting}) {
+func (s *server) explainNotWaiting(c *call, id domain.MessageID, err error) error {
+	if !errors.Is(err, &domain.Error{Code: domain.MessageNotWaiting}) {
 		return err
 	}
 	m, err := s.Queries.Message(c.ctx(), id)
@@ -147,12 +147,12 @@ func (s *server) explainNotWaiting(c *call, id eventstore.MessageID, err error) 
 	case err != nil:
 		return err
 	case m.Channel != c.nameParam():
-		return eventstore.NewError(eventstore.MessageNotFound, "Queue %s has no message %d.", c.nameParam(), id)
+		return domain.NewError(domain.MessageNotFound, "Queue %s has no message %d.", c.nameParam(), id)
 	case m.State == queries.InFlight && c.r.Method == http.MethodDelete:
-		return eventstore.NewError(eventstore.MessageNotWaiting,
+		return domain.NewError(domain.MessageNotWaiting,
 			"Message %d does not wait: its state is inFlight. To cancel it while it runs, use --in-flight, or inFlight=true over HTTP.", id)
 	default:
-		return eventstore.NewError(eventstore.MessageNotWaiting, "Message %d does not wait: its state is %s.", id, stateName(m.State))
+		return domain.NewError(domain.MessageNotWaiting, "Message %d does not wait: its state is %s.", id, stateName(m.State))
 	}
 }
 
@@ -194,7 +194,7 @@ func (s *server) getMessage(c *call) error {
 
 // authorizeAndAuditRead checks that the caller may read the channels of a message, and records the read in the log for those that
 // are audited.
-func (s *server) authorizeAndAuditRead(c *call, id eventstore.MessageID, channels ...string) error {
+func (s *server) authorizeAndAuditRead(c *call, id domain.MessageID, channels ...string) error {
 	if err := s.authorizeHidingNames(c, access.Read, channels...); err != nil {
 		return err
 	}
@@ -212,11 +212,11 @@ func (s *server) auditPageRead(c *call, audited bool, readErr error) error {
 }
 
 // messageIDParam reads the {id} of the path. For text that is not an id, the error is message_not_found.
-func messageIDParam(c *call) (eventstore.MessageID, error) {
+func messageIDParam(c *call) (domain.MessageID, error) {
 	text := c.pathParam("id")
-	id, err := eventstore.ParseMessageID(text)
+	id, err := domain.ParseMessageID(text)
 	if err != nil {
-		return 0, eventstore.NewError(eventstore.MessageNotFound, "There is no message %q: an id is a number greater than 0.", text)
+		return 0, domain.NewError(domain.MessageNotFound, "There is no message %q: an id is a number greater than 0.", text)
 	}
 	return id, nil
 }

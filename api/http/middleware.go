@@ -13,7 +13,7 @@ import (
 
 	"leat/api"
 	"leat/api/internal/heartbeat"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 )
 
@@ -84,7 +84,7 @@ func (s *server) recoverAndLogRequest(w *responseRecorder, r *http.Request, star
 		if w.status != 0 {
 			panic(http.ErrAbortHandler) // a part of the response was sent already
 		}
-		p := api.NewProblem(eventstore.Internal, "The broker failed; its log tells why.")
+		p := api.NewProblem(domain.Internal, "The broker failed; its log tells why.")
 		p.RequestID = requestID(r)
 		if data, err := api.Marshal(p); err == nil {
 			(&call{w: w, r: r}).write(p.Status, api.ContentProblem, data)

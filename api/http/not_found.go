@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
@@ -14,16 +13,16 @@ import (
 func (s *server) noRoute(c *call) error {
 	path := c.r.URL.EscapedPath()
 	if suggestedRoute := s.suggestedRoute(c.r.Method, path); suggestedRoute != "" {
-		return eventstore.NewError(eventstore.NotFound, "There is nothing at %.300s. Use %.300s.", path, suggestedRoute)
+		return domain.NewError(domain.NotFound, "There is nothing at %.300s. Use %.300s.", path, suggestedRoute)
 	}
-	return eventstore.NewError(eventstore.NotFound, "There is nothing at %.300s. GET /openapi.json lists all addresses.", path)
+	return domain.NewError(domain.NotFound, "There is nothing at %.300s. GET /openapi.json lists all addresses.", path)
 }
 
 // markNoRoute adds a subcode to the error of a request that has matched no route. Such a request fails with unknown_field
 // if it has a query, because the query is checked before the handler runs.
 func markNoRoute(err error) {
-	e, ok := errors.AsType[*eventstore.Error](err)
-	if ok && slices.Contains([]eventstore.Code{eventstore.NotFound, eventstore.MethodNotAllowed, eventstore.UnknownField}, e.Code) {
+	e, ok := errors.AsType[*domain.Error](err)
+	if ok && slices.Contains([]domain.Code{domain.NotFound, domain.MethodNotAllowed, domain.UnknownField}, e.Code) {
 		e.Subcode = domain.SubcodeNoRoute
 	}
 }
@@ -37,9 +36,9 @@ func (s *server) noMethod(c *call) error {
 		suggestedRoute = s.putRouteForCollection(path)
 	}
 	if suggestedRoute == "" || strings.HasSuffix(suggestedRoute, " "+path) {
-		return eventstore.NewError(eventstore.MethodNotAllowed, "%.300s takes %s, not %s.", path, c.w.Header().Get("Allow"), method)
+		return domain.NewError(domain.MethodNotAllowed, "%.300s takes %s, not %s.", path, c.w.Header().Get("Allow"), method)
 	}
-	return eventstore.NewError(eventstore.MethodNotAllowed, "%.300s takes %s, not %s. Use %.300s.", path, c.w.Header().Get("Allow"), method, suggestedRoute)
+	return domain.NewError(domain.MethodNotAllowed, "%.300s takes %s, not %s. Use %.300s.", path, c.w.Header().Get("Allow"), method, suggestedRoute)
 }
 
 // confusableSegments are the leading path segments that callers easily confuse.

@@ -15,7 +15,7 @@ import (
 	"leat/api/access"
 	"leat/api/durable"
 	"leat/api/internal/origin"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // This file decides which browser requests are served. Other clients are unrestricted, but a browser runs untrusted
@@ -37,7 +37,7 @@ func (s *server) checkHostAndCSRF(r *http.Request) error {
 		return err
 	}
 	if err := s.crossOrigin.Check(r); err != nil {
-		return eventstore.NewError(api.CrossOrigin, "The browser says that another site makes this call.")
+		return domain.NewError(api.CrossOrigin, "The browser says that another site makes this call.")
 	}
 	return nil
 }
@@ -52,7 +52,7 @@ func (s *server) checkHost(r *http.Request) error {
 	if _, err := netip.ParseAddr(name); err == nil || name == "" || name == "localhost" || slices.Contains(s.Hosts, name) {
 		return nil
 	}
-	return eventstore.NewError(api.HostNotAllowed,
+	return domain.NewError(api.HostNotAllowed,
 		"The broker does not accept the host name %q. To allow it, start the broker with --allow-host %s (LEAT_ALLOW_HOST).", name, name)
 }
 
@@ -82,9 +82,9 @@ func (s *server) checkOrigin(r *http.Request) error {
 	}
 	origin := r.Header.Get("Origin")
 	if origin == "" {
-		return eventstore.NewError(api.CrossOrigin, "The browser says that another site makes this call.")
+		return domain.NewError(api.CrossOrigin, "The browser says that another site makes this call.")
 	}
-	return eventstore.NewError(api.CrossOrigin,
+	return domain.NewError(api.CrossOrigin,
 		"Pages of %q may not connect. To allow them, start the broker with --allow-origin (LEAT_ALLOW_ORIGIN).", origin)
 }
 

@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
@@ -150,7 +149,7 @@ func TestPointRefusesAFormerReader(t *testing.T) {
 		pointP + "/fail":   `{"offset":1,"reader":%q}`,
 		"/v1/transactions": `{"commit":[{"stream":"s","point":"p","offset":1,"reader":%q}]}`,
 	} {
-		require.Equal(t, eventstore.PointTaken, s.call("POST", path, fmt.Sprintf(body, first)).problem().Code, path)
+		require.Equal(t, domain.PointTaken, s.call("POST", path, fmt.Sprintf(body, first)).problem().Code, path)
 	}
 	s.must(422, "GET", "/v1/streams/s/subscribe?point=p&reader=me", "")
 	s.must(200, "POST", pointP+"/commit", fmt.Sprintf(`{"offset":1,"reader":%q}`, second))

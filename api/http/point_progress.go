@@ -9,6 +9,7 @@ import (
 	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/priority"
 	"leat/eventstore/supervise"
 )
@@ -22,7 +23,7 @@ var pointWaitParameters = []parameter{
 
 // awaitPoint responds when the point has committed minOffset. It polls, because SQL callers commit without a broker.
 func (s *server) awaitPoint(c *call) error {
-	offset := eventstore.Offset(c.query.number("minOffset"))
+	offset := domain.Offset(c.query.number("minOffset"))
 	wait := cmp.Or(c.query.duration("wait"), 5*time.Second)
 	if wait > maxPointWait {
 		c.query.addError("wait", "must be at most %v", maxPointWait)
@@ -46,7 +47,7 @@ func (s *server) awaitPoint(c *call) error {
 }
 
 // respondWithWaitOutcome responds with the outcome of waiting for an offset.
-func (s *server) respondWithWaitOutcome(c *call, offset eventstore.Offset, outcome string) error {
+func (s *server) respondWithWaitOutcome(c *call, offset domain.Offset, outcome string) error {
 	point, err := s.Queries.Point(c.ctx(), c.nameParam(), c.pathParam("point"))
 	if err != nil {
 		return err
@@ -56,7 +57,7 @@ func (s *server) respondWithWaitOutcome(c *call, offset eventstore.Offset, outco
 		wire.Outcome = outcome
 		return c.respond(http.StatusOK, wire)
 	}
-	e := eventstore.NewError(eventstore.Busy, "Point %s has not committed offset %d yet.", point.Name, offset)
+	e := domain.NewError(domain.Busy, "Point %s has not committed offset %d yet.", point.Name, offset)
 	if point.Paused != "" {
 		e.Message += " It is paused: " + point.Paused
 	}

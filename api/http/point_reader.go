@@ -8,6 +8,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -31,21 +32,21 @@ type pointReader struct {
 	timeout time.Duration // of a write
 	extend  func()        // restarts that timeout
 
-	unacked eventstore.StreamBatch   // the last result of Next
-	ahead   []eventstore.StreamBatch // read during blocked writes
-	err     error                    // ends the subscription after the batches in ahead
-	held    []eventstore.Lease       // the latest assignment; nil without a group
+	unacked domain.StreamBatch   // the last result of Next
+	ahead   []domain.StreamBatch // read during blocked writes
+	err     error                // ends the subscription after the batches in ahead
+	held    []domain.Lease       // the latest assignment; nil without a group
 }
 
 // withWindowOfOneBatch returns the request for the subscription of a pointReader.
-func withWindowOfOneBatch(request eventstore.SubscribeRequest) eventstore.SubscribeRequest {
+func withWindowOfOneBatch(request domain.SubscribeRequest) domain.SubscribeRequest {
 	request.Window = readerWindow
 	request.WindowBytes = 1 // one batch may exceed it
 	return request
 }
 
 // Next takes the previous batch as written, and returns the next one.
-func (r *pointReader) Next(ctx context.Context, idle time.Duration) (batch eventstore.StreamBatch, err error) {
+func (r *pointReader) Next(ctx context.Context, idle time.Duration) (batch domain.StreamBatch, err error) {
 	if err := r.ackBatch(); err != nil {
 		return batch, err
 	}
@@ -63,7 +64,7 @@ func (r *pointReader) Next(ctx context.Context, idle time.Duration) (batch event
 }
 
 // read calls the subscription's Next, and follows the assignment.
-func (r *pointReader) read(ctx context.Context, idle time.Duration) (eventstore.StreamBatch, error) {
+func (r *pointReader) read(ctx context.Context, idle time.Duration) (domain.StreamBatch, error) {
 	batch, err := r.Subscription.Next(ctx, idle)
 	if batch.Assigned {
 		r.held = batch.Held
@@ -74,15 +75,15 @@ func (r *pointReader) read(ctx context.Context, idle time.Duration) (eventstore.
 // ackBatch opens the window. These acks are not commits.
 func (r *pointReader) ackBatch() error {
 	batch := r.unacked
-	r.unacked = eventstore.StreamBatch{}
-	var acked []eventstore.Lease
+	r.unacked = domain.StreamBatch{}
+	var acked []domain.Lease
 	for i, m := range slices.Backward(batch.Messages) {
 		lease := leaseOf(&batch, i)
 		if slices.Contains(acked, lease) {
 			continue
 		}
 		acked = append(acked, lease)
-		if err := r.Ack(lease, m.Offset); err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.PointTaken}) {
+		if err := r.Ack(lease, m.Offset); err != nil && !errors.Is(err, &domain.Error{Code: domain.PointTaken}) {
 			return err
 		}
 	}
@@ -91,8 +92,8 @@ func (r *pointReader) ackBatch() error {
 
 // hasLost reports whether the messages of a lease are no longer for this client, so that it should not get the rest of them.
 // The partition's next reader begins after the last commit.
-func (r *pointReader) hasLost(lease eventstore.Lease) bool {
-	return r.isDismissed() || lease != eventstore.Lease{} && !slices.Contains(r.held, lease)
+func (r *pointReader) hasLost(lease domain.Lease) bool {
+	return r.isDismissed() || lease != domain.Lease{} && !slices.Contains(r.held, lease)
 }
 
 // isDismissed reports whether the subscription has ended in a way after which the point refuses its commits.
@@ -100,8 +101,8 @@ func (r *pointReader) isDismissed() bool {
 	if r.err == nil {
 		return false
 	}
-	e, ok := errors.AsType[*eventstore.Error](r.err)
-	return ok && (e.Code == eventstore.PointTaken || e.Code == eventstore.PointMoved || e.Code == eventstore.ConsumerDisconnected)
+	e, ok := errors.AsType[*domain.Error](r.err)
+	return ok && (e.Code == domain.PointTaken || e.Code == domain.PointMoved || e.Code == domain.ConsumerDisconnected)
 }
 
 // during calls write, and follows the point for as long as that blocks.
@@ -168,9 +169,9 @@ func hasCommitted(member string, before, after []eventstore.PointPartition) bool
 }
 
 // leaseOf returns the lease of a batch's message, which is zero without a group.
-func leaseOf(batch *eventstore.StreamBatch, i int) eventstore.Lease {
+func leaseOf(batch *domain.StreamBatch, i int) domain.Lease {
 	if batch.Leases == nil {
-		return eventstore.Lease{}
+		return domain.Lease{}
 	}
 	return batch.Leases[i]
 }

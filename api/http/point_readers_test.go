@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const pointP = "/v1/streams/s/points/p"
@@ -45,7 +45,7 @@ func TestPointRefusesThePast(t *testing.T) {
 		pointP + "/fail":   `{"offset":0,"generation":%d}`,
 		"/v1/transactions": `{"commit":[{"stream":"s","point":"p","offset":0,"generation":%d}]}`,
 	} {
-		require.Equal(t, eventstore.PointMoved, s.call("POST", path, fmt.Sprintf(body, old)).problem().Code, path)
+		require.Equal(t, domain.PointMoved, s.call("POST", path, fmt.Sprintf(body, old)).problem().Code, path)
 	}
 	s.raises("LE037", fmt.Sprintf("select leat.commit_point('s', 'p', 0, 0, %d)", old))
 	s.raises("LE037", fmt.Sprintf("select leat.fail_point('s', 'p', 0, 'late', %d)", old))
@@ -79,7 +79,7 @@ func TestPointFilter(t *testing.T) {
 	s.sql("select leat.commit_point('s', 'p', 2, 2)")
 	s.sql("select leat.commit_point('s', 'p', 4, 4)")
 	caughtUp := read[api.Point](s.must(200, "GET", pointP, ""))
-	require.Equal(t, []any{eventstore.Offset(5), int64(0), api.Seconds(0)}, []any{caughtUp.Next, caughtUp.Lag, caughtUp.LagSeconds})
+	require.Equal(t, []any{domain.Offset(5), int64(0), api.Seconds(0)}, []any{caughtUp.Next, caughtUp.Lag, caughtUp.LagSeconds})
 
 	changed := read[api.Point](s.must(200, "PATCH", pointP, `{"match":{"type":"exact","pattern":"x"}}`))
 	require.Greater(t, changed.Generation, made.Generation)
@@ -191,7 +191,7 @@ func TestPointsInAConfiguration(t *testing.T) {
 	s.must(200, "PATCH", pointP, `{"match":{"pattern":"a"},"maxAttempts":9}`)
 	require.Contains(t, s.apply(""), `match.type:"topic">"headers" maxAttempts:9>5`)
 	restored := read[api.Point](s.must(200, "GET", pointP, ""))
-	require.Equal(t, []any{eventstore.Offset(1), "headers", 5, "parked"}, []any{restored.Next, restored.Match.Type, restored.MaxAttempts, restored.ParkIn})
+	require.Equal(t, []any{domain.Offset(1), "headers", 5, "parked"}, []any{restored.Next, restored.Match.Type, restored.MaxAttempts, restored.ParkIn})
 
 	for _, points := range []string{
 		"[{stream: s, point: p, partitions: 3}]", "[{stream: parked, point: p}]", "[{stream: s, point: q, from: soon}]", "[{stream: s, point: p, maxAttempts: -1}]",

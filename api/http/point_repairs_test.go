@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
@@ -26,7 +25,7 @@ func TestRepairsReservePartitions(t *testing.T) {
 		conn, old := s.joinPoint(t, "partitions=2&member=old")
 		readFrame[api.MessagesFrame](t, conn)
 		s.must(200, repair.method, repair.path, repair.body)
-		require.Equal(t, eventstore.PointMoved, readFrame[api.ErrorFrame](t, conn).Problem.Code)
+		require.Equal(t, domain.PointMoved, readFrame[api.ErrorFrame](t, conn).Problem.Code)
 		s.must(409, "POST", pointP+"/commit", fmt.Sprintf(`{"offset":1,"lease":%q}`, old.Leases[1]))
 
 		const reservedUntil = "select max(leased_until) from leat.point_cursors"
@@ -194,7 +193,7 @@ func TestPausedReaderLosesOnlyItsOwnMessages(t *testing.T) {
 	s.must(200, "POST", pointP+"/commit", `{"offset":3}`)
 
 	trimDuringPause("x a x")
-	require.Equal(t, eventstore.OffsetGone, readFrame[api.ErrorFrame](t, conn).Problem.Code)
+	require.Equal(t, domain.OffsetGone, readFrame[api.ErrorFrame](t, conn).Problem.Code)
 }
 
 func TestVersioningATrimmedStreamWarns(t *testing.T) {

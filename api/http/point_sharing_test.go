@@ -53,7 +53,7 @@ func TestSingleActivePoint(t *testing.T) {
 
 	require.Empty(t, s.sql("select json_agg(v) from leat_core.verify_streams() v"))
 	require.False(t, read[api.Point](s.must(200, "PATCH", pointP, `{"singleActive":false}`)).SingleActive)
-	require.Equal(t, eventstore.PointMoved, readFrame[api.ErrorFrame](t, standby).Problem.Code)
+	require.Equal(t, domain.PointMoved, readFrame[api.ErrorFrame](t, standby).Problem.Code)
 }
 
 // A handler may outlast its connection. Its commit or failure counts until another reader has had the partition.
@@ -124,8 +124,8 @@ func TestPointSplits(t *testing.T) {
 
 	s.must(200, "PATCH", pointP, `{"partitions":4,"singleActive":true,"match":{"pattern":"*"}}`)
 	require.Equal(t, []domain.Offset{3, 0, 3, 0}, s.partitionOffsets())
-	require.Equal(t, eventstore.PointMoved, readFrame[api.ErrorFrame](t, conn).Problem.Code)
-	require.Equal(t, eventstore.PointMoved, s.call("POST", pointP+"/commit", commit).problem().Code)
+	require.Equal(t, domain.PointMoved, readFrame[api.ErrorFrame](t, conn).Problem.Code)
+	require.Equal(t, domain.PointMoved, s.call("POST", pointP+"/commit", commit).problem().Code)
 	_, other := s.joinPoint(t, "member=other")
 	require.Empty(t, other.Leases, "the old member may still be handling messages")
 	_, back := s.joinPoint(t, "partitions=2&member=old")
@@ -180,7 +180,7 @@ func TestConfigurationSplitsAPoint_Long(t *testing.T) {
 	require.Empty(t, s.plan(""), "no drift")
 	require.Len(t, s.partitionOffsets(), 4)
 	require.NotContains(t, s.export(""), `"singleActive"`)
-	require.Equal(t, eventstore.ConfigRefused, s.call("POST", "/v1/config/apply", file(`"partitions":6`)).problem().Code)
+	require.Equal(t, domain.ConfigRefused, s.call("POST", "/v1/config/apply", file(`"partitions":6`)).problem().Code)
 }
 
 // A member that reconnects may still be handling messages. The trigger is another member that asks at the moment of the join.

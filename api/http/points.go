@@ -157,7 +157,7 @@ func (s *server) commitPoint(c *call) error {
 	if commit.Offset == nil {
 		return invalidFieldError("offset", "must be given: the last one that was processed")
 	}
-	last := eventstore.StreamPosition{Epoch: commit.Epoch, Offset: *commit.Offset}
+	last := domain.StreamPosition{Epoch: commit.Epoch, Offset: *commit.Offset}
 	if err := s.Points.CommitAs(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), commit.Reader, commit.Generation, commit.Lease, last); err != nil {
 		return err
 	}
@@ -222,7 +222,7 @@ func (s *server) respondWithPoint(c *call) error {
 }
 
 // respondWithPlacedPoint responds with a point that the request has created or reset, and with any warning about its start.
-func (s *server) respondWithPlacedPoint(c *call, status int, start eventstore.Start) error {
+func (s *server) respondWithPlacedPoint(c *call, status int, start domain.Start) error {
 	c.mayHaveCommitted = true
 	point, err := s.Queries.Point(c.ctx(), c.nameParam(), c.pathParam("point"))
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // stream creates a stream with n messages.
@@ -56,7 +56,7 @@ func TestPoints(t *testing.T) {
 	require.Equal(t, "group", page.Points[0].Point)
 
 	s.must(http.StatusNoContent, http.MethodDelete, at+"/p", "")
-	require.Equal(t, eventstore.PointNotFound, s.must(http.StatusNotFound, http.MethodGet, at+"/p", "").problem().Code)
+	require.Equal(t, domain.PointNotFound, s.must(http.StatusNotFound, http.MethodGet, at+"/p", "").problem().Code)
 }
 
 // G8: an invalid request gets an error and changes nothing. The error has the position from
@@ -71,40 +71,40 @@ func TestG8PointsRefuse(t *testing.T) {
 	events := s.events()
 	for _, c := range []struct {
 		method, path, body string
-		code               eventstore.Code
+		code               domain.Code
 		field              string
-		resume             eventstore.Offset // expected resume offset; -1 means none
+		resume             domain.Offset // expected resume offset; -1 means none
 	}{
-		{http.MethodGet, "/v1/streams/none/points", "", eventstore.ChannelNotFound, "", -1},
-		{http.MethodGet, "/v1/streams/q/points", "", eventstore.ChannelNotFound, "", -1},
-		{http.MethodGet, "/v1/streams/%00/points/p", "", eventstore.ChannelNotFound, "", -1},
-		{http.MethodGet, at + "/%00", "", eventstore.PointNotFound, "", -1},
-		{http.MethodPut, "/v1/streams/q/points/p", "", eventstore.ChannelNotFound, "", -1},
-		{http.MethodPut, at + "/a%20", "", eventstore.InvalidField, "point", -1},
-		{http.MethodPut, at + "/x", `{"from":"yesterday"}`, eventstore.InvalidField, "from", -1},
-		{http.MethodPut, at + "/x", `{"from":-1}`, eventstore.InvalidField, "from", -1},
-		{http.MethodPut, at + "/x", `{"partitions":65}`, eventstore.InvalidField, "partitions", -1},
-		{http.MethodPut, at + "/x", `{"offset":5}`, eventstore.UnknownField, "offset", -1},
-		{http.MethodPut, at + "/x", `{"from":"11"}`, eventstore.OffsetAhead, "", 10},
-		{http.MethodPut, at + "/x", `{"from":"5","epoch":1}`, eventstore.EpochChanged, "", 0},
-		{http.MethodPut, at + "/p", `{"partitions":2}`, eventstore.PointConflict, "partitions", -1},
-		{http.MethodPost, at + "/p/commit", ``, eventstore.InvalidRequest, "", -1},
-		{http.MethodPost, at + "/p/commit", `{}`, eventstore.InvalidField, "offset", -1},
-		{http.MethodPost, at + "/p/commit", `{"offset":null}`, eventstore.InvalidField, "offset", -1},
-		{http.MethodPost, at + "/p/commit", `{"offset":-1}`, eventstore.InvalidField, "offset", -1},
-		{http.MethodPost, at + "/p/commit", `{"offset":"5"}`, eventstore.InvalidField, "offset", -1},
-		{http.MethodPost, at + "/p/commit", `{"offset":10}`, eventstore.OffsetAhead, "", 10},
-		{http.MethodPost, at + "/p/commit", `{"offset":3}`, eventstore.CommitBehind, "", 5},
-		{http.MethodPost, at + "/p/commit", `{"offset":6,"epoch":1}`, eventstore.EpochChanged, "", 5},
-		{http.MethodPost, at + "/p/commit", `{"offset":6,"lease":"3"}`, eventstore.InvalidField, "lease", -1},
-		{http.MethodPost, at + "/p/commit", `{"offset":6,"lease":"0:` + made.Epoch.String() + `"}`, eventstore.PointMoved, "", -1},
-		{http.MethodPost, at + "/p/commit", `{"offset":6,"lease":"0:1234567890123"}`, eventstore.PointTaken, "", -1},
-		{http.MethodPost, at + "/x/commit", `{"offset":6}`, eventstore.PointNotFound, "", -1},
-		{http.MethodPost, at + "/p/reset", ``, eventstore.InvalidRequest, "", -1},
-		{http.MethodPost, at + "/p/reset", `{}`, eventstore.InvalidField, "from", -1},
-		{http.MethodPost, at + "/p/reset", `{"from":"99"}`, eventstore.OffsetAhead, "", 10},
-		{http.MethodPost, at + "/x/reset", `{"from":"1"}`, eventstore.PointNotFound, "", -1},
-		{http.MethodDelete, at + "/x", ``, eventstore.PointNotFound, "", -1},
+		{http.MethodGet, "/v1/streams/none/points", "", domain.ChannelNotFound, "", -1},
+		{http.MethodGet, "/v1/streams/q/points", "", domain.ChannelNotFound, "", -1},
+		{http.MethodGet, "/v1/streams/%00/points/p", "", domain.ChannelNotFound, "", -1},
+		{http.MethodGet, at + "/%00", "", domain.PointNotFound, "", -1},
+		{http.MethodPut, "/v1/streams/q/points/p", "", domain.ChannelNotFound, "", -1},
+		{http.MethodPut, at + "/a%20", "", domain.InvalidField, "point", -1},
+		{http.MethodPut, at + "/x", `{"from":"yesterday"}`, domain.InvalidField, "from", -1},
+		{http.MethodPut, at + "/x", `{"from":-1}`, domain.InvalidField, "from", -1},
+		{http.MethodPut, at + "/x", `{"partitions":65}`, domain.InvalidField, "partitions", -1},
+		{http.MethodPut, at + "/x", `{"offset":5}`, domain.UnknownField, "offset", -1},
+		{http.MethodPut, at + "/x", `{"from":"11"}`, domain.OffsetAhead, "", 10},
+		{http.MethodPut, at + "/x", `{"from":"5","epoch":1}`, domain.EpochChanged, "", 0},
+		{http.MethodPut, at + "/p", `{"partitions":2}`, domain.PointConflict, "partitions", -1},
+		{http.MethodPost, at + "/p/commit", ``, domain.InvalidRequest, "", -1},
+		{http.MethodPost, at + "/p/commit", `{}`, domain.InvalidField, "offset", -1},
+		{http.MethodPost, at + "/p/commit", `{"offset":null}`, domain.InvalidField, "offset", -1},
+		{http.MethodPost, at + "/p/commit", `{"offset":-1}`, domain.InvalidField, "offset", -1},
+		{http.MethodPost, at + "/p/commit", `{"offset":"5"}`, domain.InvalidField, "offset", -1},
+		{http.MethodPost, at + "/p/commit", `{"offset":10}`, domain.OffsetAhead, "", 10},
+		{http.MethodPost, at + "/p/commit", `{"offset":3}`, domain.CommitBehind, "", 5},
+		{http.MethodPost, at + "/p/commit", `{"offset":6,"epoch":1}`, domain.EpochChanged, "", 5},
+		{http.MethodPost, at + "/p/commit", `{"offset":6,"lease":"3"}`, domain.InvalidField, "lease", -1},
+		{http.MethodPost, at + "/p/commit", `{"offset":6,"lease":"0:` + made.Epoch.String() + `"}`, domain.PointMoved, "", -1},
+		{http.MethodPost, at + "/p/commit", `{"offset":6,"lease":"0:1234567890123"}`, domain.PointTaken, "", -1},
+		{http.MethodPost, at + "/x/commit", `{"offset":6}`, domain.PointNotFound, "", -1},
+		{http.MethodPost, at + "/p/reset", ``, domain.InvalidRequest, "", -1},
+		{http.MethodPost, at + "/p/reset", `{}`, domain.InvalidField, "from", -1},
+		{http.MethodPost, at + "/p/reset", `{"from":"99"}`, domain.OffsetAhead, "", 10},
+		{http.MethodPost, at + "/x/reset", `{"from":"1"}`, domain.PointNotFound, "", -1},
+		{http.MethodDelete, at + "/x", ``, domain.PointNotFound, "", -1},
 	} {
 		p := s.call(c.method, c.path, c.body).problem()
 		require.Equal(t, c.code, p.Code, "%s %s %s: %s", c.method, c.path, c.body, p.Detail)

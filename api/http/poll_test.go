@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestPollCarriesAcks(t *testing.T) {
@@ -25,7 +25,7 @@ func TestPollCarriesAcks(t *testing.T) {
 	require.Nil(t, first.Acked)
 
 	refused := s.must(422, "POST", path, `{"ack":["x"]}`).problem()
-	require.Equal(t, eventstore.ReceiptMalformed, refused.Code)
+	require.Equal(t, domain.ReceiptMalformed, refused.Code)
 	require.Equal(t, "ack", refused.Errors[0].Field)
 	require.Nil(t, refused.Acked)
 
@@ -42,7 +42,7 @@ func TestPollCarriesAcks(t *testing.T) {
 	require.Eventually(t, func() bool { return s.call("DELETE", "/v1/channels/q", "").status < 300 }, time.Minute, 5*time.Millisecond,
 		"an empty queue can be deleted")
 	failed := (<-polled).problem()
-	require.Equal(t, eventstore.ChannelNotFound, failed.Code)
+	require.Equal(t, domain.ChannelNotFound, failed.Code)
 	require.Equal(t, 1, failed.Acked.Settled)
 }
 

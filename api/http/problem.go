@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // errResponseInterrupted marks errors after the first part of a response was sent. The connection is closed then.
@@ -30,7 +30,7 @@ func (s *server) respondWithError(c *call, err error) {
 		seconds := max(1, math.Ceil(retryAfter.Seconds()))
 		c.w.Header().Set("Retry-After", strconv.Itoa(int(seconds)))
 	}
-	if p.Code == eventstore.DatabaseUnavailable {
+	if p.Code == domain.DatabaseUnavailable {
 		c.w.Header().Set("Connection", "close") // a new connection may reach a broker that has its database
 	}
 	if p.Status == http.StatusUnauthorized {
@@ -50,7 +50,7 @@ func (s *server) logAndBuildProblem(c *call, err error) (*api.Problem, time.Dura
 	switch {
 	case c.r.Method == http.MethodGet, c.r.Method == http.MethodHead, c.op.readOnly, c.actor == "": // nothing was written: a read, or no handler has run
 		p.Uncertain = false
-	case p.Code == eventstore.Internal, c.mayHaveCommitted && p.Status >= http.StatusInternalServerError:
+	case p.Code == domain.Internal, c.mayHaveCommitted && p.Status >= http.StatusInternalServerError:
 		p.Uncertain = true
 	}
 	p.Acked = c.ackResult
@@ -58,6 +58,6 @@ func (s *server) logAndBuildProblem(c *call, err error) (*api.Problem, time.Dura
 }
 
 // logRejectedItems logs the bad items of a request that succeeded otherwise.
-func (s *server) logRejectedItems(c *call, n int, code eventstore.Code, detail string) {
+func (s *server) logRejectedItems(c *call, n int, code domain.Code, detail string) {
 	s.refusalLog.Items(n, code, detail, c.r.URL.EscapedPath(), requestID(c.r), callerAttrs(c.r)...)
 }

@@ -17,7 +17,7 @@ import (
 	"leat/api"
 	httpapi "leat/api/http"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // fake stands for a broker whose polls do what the test says.
@@ -68,7 +68,7 @@ func TestProblems(t *testing.T) {
 	for _, test := range []struct {
 		method, path string
 		status       int
-		code         eventstore.Code
+		code         domain.Code
 	}{
 		{"GET", "/", 404, "not_found"},
 		{"GET", "/v1", 404, "not_found"},
@@ -142,13 +142,13 @@ func TestFailures(t *testing.T) {
 	for name, test := range map[string]struct {
 		err        error
 		status     int
-		code       eventstore.Code
+		code       domain.Code
 		retryAfter string
 	}{
-		"rebuilding": {&eventstore.Error{Code: eventstore.ViewsRebuilding, Message: "m", Index: -1, RetryAfter: 1500 * time.Millisecond}, 503, "views_rebuilding", "2"},
-		"away":       {&eventstore.Error{Code: eventstore.DatabaseUnavailable, Message: "m", Index: -1}, 503, "database_unavailable", "1"},
+		"rebuilding": {&domain.Error{Code: domain.ViewsRebuilding, Message: "m", Index: -1, RetryAfter: 1500 * time.Millisecond}, 503, "views_rebuilding", "2"},
+		"away":       {&domain.Error{Code: domain.DatabaseUnavailable, Message: "m", Index: -1}, 503, "database_unavailable", "1"},
 		"stopping":   {context.Canceled, 503, "shutting_down", "1"},
-		"refused":    {&eventstore.Error{Code: eventstore.ChannelNotFound, Message: "m", Index: -1}, 404, "channel_not_found", ""},
+		"refused":    {&domain.Error{Code: domain.ChannelNotFound, Message: "m", Index: -1}, 404, "channel_not_found", ""},
 		"unknown":    {errors.New("secret detail"), 500, "internal", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -162,7 +162,7 @@ func TestFailures(t *testing.T) {
 			require.Equal(t, "my-id", p.RequestID)
 			require.Equal(t, test.retryAfter, r.header.Get("Retry-After"))
 			require.NotContains(t, string(r.body), "secret")
-			require.Equal(t, test.code == eventstore.DatabaseUnavailable, r.closes, "the connection is closed")
+			require.Equal(t, test.code == domain.DatabaseUnavailable, r.closes, "the connection is closed")
 			if test.status == 500 {
 				require.Contains(t, out.String(), "secret detail")
 			}
@@ -174,7 +174,7 @@ func TestPanic(t *testing.T) {
 	t.Parallel()
 	s, out := serveFake(t, fake{})
 	p := s.must(500, "POST", "/v1/queues/q/ack", `{"receipts":["1:1"]}`).problem()
-	require.Equal(t, eventstore.Internal, p.Code)
+	require.Equal(t, domain.Internal, p.Code)
 	require.Contains(t, out.String(), "settle.go", "the stack is in the log")
 	s.must(200, "GET", "/livez", "")
 }

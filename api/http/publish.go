@@ -14,7 +14,6 @@ import (
 	"leat/api/internal/budget"
 	"leat/api/internal/strict"
 	"leat/commands"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
@@ -45,7 +44,7 @@ const maxItemErrors = 100
 type publishBody struct {
 	messages         []commands.Message
 	originalIndexes  []int // index of each message in the request
-	itemErrors       []eventstore.Error
+	itemErrors       []domain.Error
 	totalMessages    int // number of messages in the request, bad ones included
 	expectedVersions map[string]*int64
 }
@@ -59,7 +58,7 @@ func (p *publishBody) add(m commands.Message, err error) error {
 		p.originalIndexes = append(p.originalIndexes, index)
 		return nil
 	}
-	e, ok := errors.AsType[*eventstore.Error](err)
+	e, ok := errors.AsType[*domain.Error](err)
 	if !ok {
 		return err
 	}
@@ -107,13 +106,13 @@ func (s *server) parsePublishBody(c *call) (*publishBody, error) {
 	given := c.r.Header.Get("Content-Type")
 	media, _, err := mime.ParseMediaType(given)
 	if given != "" && err != nil {
-		return nil, eventstore.NewError(api.UnsupportedMediaType, "The Content-Type %q is malformed.", given)
+		return nil, domain.NewError(api.UnsupportedMediaType, "The Content-Type %q is malformed.", given)
 	}
 	if isCloudEvent(c.r.Header) {
 		media = bytesType
 	}
 	if media == "application/x-www-form-urlencoded" {
-		return nil, eventstore.NewError(api.UnsupportedMediaType,
+		return nil, domain.NewError(api.UnsupportedMediaType,
 			"The Content-Type says that the body is a form, as curl -d does by default. Add the header Content-Type: application/json, or the content type of the payload.")
 	}
 	data, err := c.readBody(s.PublishBody)
@@ -127,7 +126,7 @@ func (s *server) parsePublishBody(c *call) (*publishBody, error) {
 		return parseNDJSONBody(c, data)
 	case "", "text/plain":
 		if looksLikePublishRequest(data) {
-			return nil, eventstore.NewError(api.UnsupportedMediaType, "The body has messages as JSON, but no Content-Type that says so. "+
+			return nil, domain.NewError(api.UnsupportedMediaType, "The body has messages as JSON, but no Content-Type that says so. "+
 				"Send Content-Type: application/json, or application/octet-stream to publish the body itself.")
 		}
 	}
@@ -153,7 +152,7 @@ func looksLikePublishRequest(data []byte) bool {
 func rejectRawPayloadParameters(c *call) error {
 	for name := range c.query.raw {
 		if name != "partial" {
-			e := eventstore.NewError(eventstore.UnknownField, "is a query parameter for raw bodies only: put it into each message of the JSON")
+			e := domain.NewError(domain.UnknownField, "is a query parameter for raw bodies only: put it into each message of the JSON")
 			e.Field = name
 			return e
 		}
@@ -166,7 +165,7 @@ func parseJSONBody(c *call, data []byte) (*publishBody, error) {
 		return nil, err
 	}
 	if len(data) == 0 {
-		return nil, eventstore.NewError(eventstore.InvalidRequest, `The request needs a body, such as {"messages":[{"payload":{"order":1}}]}.`)
+		return nil, domain.NewError(domain.InvalidRequest, `The request needs a body, such as {"messages":[{"payload":{"order":1}}]}.`)
 	}
 	p, err := parseMessagesAs(c, data, messageOf)
 	if isMalformed(err) { // decode the messages one by one, to find the invalid ones
@@ -210,8 +209,8 @@ func (p *publishBody) checkMessageLimits(c *call) error {
 
 // addBodyExample adds an example of a correct body to the error. New users often send only the payload.
 func addBodyExample(err error) error {
-	e, ok := errors.AsType[*eventstore.Error](err)
-	if !ok || e.Code == eventstore.InvalidRequest {
+	e, ok := errors.AsType[*domain.Error](err)
+	if !ok || e.Code == domain.InvalidRequest {
 		return err
 	}
 	shown := *e
@@ -264,7 +263,7 @@ func timeOrZero(t *time.Time) time.Time {
 }
 
 // combineItemErrors combines the errors of several messages into one.
-func combineItemErrors(faults []eventstore.Error) error {
+func combineItemErrors(faults []domain.Error) error {
 	e := faults[0]
 	if len(faults) > 1 {
 		e.Errors = slices.Clone(faults[:min(len(faults), maxItemErrors)])
@@ -275,7 +274,7 @@ func combineItemErrors(faults []eventstore.Error) error {
 // remapErrorIndexes translates the message indexes in an error from indexes among the valid messages to indexes in the original
 // request. The two differ only if the request has invalid messages.
 func (p *publishBody) remapErrorIndexes(err error) error {
-	e, ok := errors.AsType[*eventstore.Error](err)
+	e, ok := errors.AsType[*domain.Error](err)
 	if !ok || len(p.itemErrors) == 0 {
 		return err
 	}
@@ -315,7 +314,7 @@ func (p *publishBody) buildResponse(result commands.PublishResult) (api.PublishR
 		}
 		wire.Messages[at] = publishedOf(m)
 	}
-	slices.SortFunc(p.itemErrors, func(a, b eventstore.Error) int { return a.Index - b.Index })
+	slices.SortFunc(p.itemErrors, func(a, b domain.Error) int { return a.Index - b.Index })
 	if len(p.itemErrors) == p.totalMessages && p.totalMessages > 0 {
 		return wire, combineItemErrors(p.itemErrors)
 	}

@@ -15,7 +15,7 @@ import (
 
 	"leat/api"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -134,7 +134,7 @@ func messageHeaders(given http.Header) (json.RawMessage, error) {
 		case strings.HasPrefix(lower, "ce-"), lower == "traceparent", lower == "tracestate":
 			key = lower
 		case strings.HasPrefix(lower, "leat-") && !isKnownLeatHeader(lower):
-			e := eventstore.NewError(eventstore.UnknownField, "is not a header here; the headers of the message itself begin with Leat-Header-")
+			e := domain.NewError(domain.UnknownField, "is not a header here; the headers of the message itself begin with Leat-Header-")
 			e.Field = name
 			return nil, e
 		default:
@@ -191,7 +191,7 @@ func parseNDJSONBody(c *call, data []byte) (*publishBody, error) {
 // decodeLine reads one message of NDJSON. If the body is JSON in another layout, the error says so.
 func decodeLine(line []byte) (commands.Message, error) {
 	m, err := decodeMessage(line)
-	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Field == "" {
+	if e, ok := errors.AsType[*domain.Error](err); ok && e.Field == "" {
 		explained := *e
 		explained.Message = cmp.Or(literal.JSONLineFault(line), e.Message)
 		return m, &explained

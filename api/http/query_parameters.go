@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -35,7 +35,7 @@ func parameterNames(known []parameter) string {
 func readQuery(raw string, op operation) (queryValues, error) {
 	given, err := url.ParseQuery(raw)
 	if err != nil {
-		return queryValues{}, eventstore.NewError(eventstore.InvalidRequest, "The query is malformed: %v.", err)
+		return queryValues{}, domain.NewError(domain.InvalidRequest, "The query is malformed: %v.", err)
 	}
 	for name, list := range given {
 		i := slices.IndexFunc(op.query, func(p parameter) bool { return p.name == name })
@@ -43,7 +43,7 @@ func readQuery(raw string, op operation) (queryValues, error) {
 			continue
 		}
 		if i < 0 {
-			e := eventstore.NewError(eventstore.UnknownField, "is not a query parameter here%s", parameterNames(op.query))
+			e := domain.NewError(domain.UnknownField, "is not a query parameter here%s", parameterNames(op.query))
 			e.Field = name
 			return queryValues{}, e
 		}
@@ -89,7 +89,7 @@ func (v *queryValues) addError(name, format string, args ...any) {
 
 // addParseError records a parse error in v.err, attributing it to the named query parameter.
 func (v *queryValues) addParseError(name string, err error) {
-	if e, ok := errors.AsType[*eventstore.Error](err); ok {
+	if e, ok := errors.AsType[*domain.Error](err); ok {
 		named := *e
 		named.Field = name
 		err = &named
@@ -148,7 +148,7 @@ func (v *queryValues) duration(name string) time.Duration {
 func (v *queryValues) limit(most int64) int { return int(v.numberUpTo("limit", most)) }
 
 // position returns a position greater than 0, or 0 if the request has none.
-func (v *queryValues) position(name string) eventstore.Position {
+func (v *queryValues) position(name string) domain.Position {
 	if !v.has(name) {
 		return 0
 	}
@@ -157,7 +157,7 @@ func (v *queryValues) position(name string) eventstore.Position {
 		v.addError(name, "must be a position of the log: a number greater than 0")
 		return 0
 	}
-	return eventstore.Position(p)
+	return domain.Position(p)
 }
 
 func (v *queryValues) time(name string) time.Time {
@@ -172,25 +172,25 @@ func (v *queryValues) time(name string) time.Time {
 }
 
 // parseStreamStart parses a start position in a stream: earliest, latest, an offset or a time. "" means latest.
-func parseStreamStart(from string, epoch eventstore.Position) (eventstore.Start, error) {
-	start := eventstore.Start{Epoch: epoch}
+func parseStreamStart(from string, epoch domain.Position) (domain.Start, error) {
+	start := domain.Start{Epoch: epoch}
 	switch literal.Keyword(from, "earliest", "latest") {
 	case "", "latest":
 		return start, nil
 	case "earliest":
-		start.Kind = eventstore.StartEarliest
+		start.Kind = domain.StartEarliest
 		return start, nil
 	}
 	if offset, err := literal.Int(from); err == nil && offset >= 0 {
-		start.Kind = eventstore.StartOffset
-		start.Offset = eventstore.Offset(offset)
+		start.Kind = domain.StartOffset
+		start.Offset = domain.Offset(offset)
 		return start, nil
 	}
 	at, err := literal.Time(from, time.UTC)
 	if err != nil {
 		return start, invalidFieldError("from", "is neither earliest, latest nor an offset, so it %v%s", err, unescapedPlusHint(from))
 	}
-	start.Kind = eventstore.StartTime
+	start.Kind = domain.StartTime
 	start.Time = at
 	return start, nil
 }

@@ -14,6 +14,7 @@ import (
 	"leat/api/access"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -33,7 +34,7 @@ var republishDoc = operation{
 }
 
 func (s *server) republish(c *call) error {
-	wire := api.RepublishRequest{IDs: new([]eventstore.MessageID)} // only null makes the pointer nil
+	wire := api.RepublishRequest{IDs: new([]domain.MessageID)} // only null makes the pointer nil
 	if err := c.decodeBody(&wire); err != nil {
 		return err
 	}
@@ -103,7 +104,7 @@ func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int
 	counting, ctx := errgroup.WithContext(c.ctx()) // counts the effects of one page while the next is selected
 	counting.SetLimit(1)
 	req.Describe = limit
-	req.Selected = func(ids []eventstore.MessageID, described []commands.SelectedMessage) error {
+	req.Selected = func(ids []domain.MessageID, described []commands.SelectedMessage) error {
 		for _, m := range described {
 			if m.AckedAt != nil {
 				m.AckedAt = new(m.AckedAt.UTC())
@@ -227,9 +228,9 @@ func (s *server) getRepublish(c *call) error {
 // findRepublish returns the republish with the {id} of the path. For text that is not an id, the error is
 // republish_not_found.
 func (s *server) findRepublish(c *call) (eventstore.Republish, error) {
-	id, err := eventstore.ParsePosition(c.pathParam("id"))
+	id, err := domain.ParsePosition(c.pathParam("id"))
 	if err != nil {
-		return eventstore.Republish{}, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %.300q.", c.pathParam("id"))
+		return eventstore.Republish{}, domain.NewError(domain.RepublishNotFound, "There is no republish %.300q.", c.pathParam("id"))
 	}
 	return s.Queries.Republish(c.ctx(), id)
 }

@@ -10,6 +10,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func (s site) republish(body string) api.Republish {
@@ -24,7 +25,7 @@ func TestRepublish(t *testing.T) {
 	s := setup(t)
 	s.declare("q", `{}`)
 	s.declare("to", `{}`)
-	var ids []eventstore.MessageID
+	var ids []domain.MessageID
 	for i := range 4 {
 		ids = append(ids, s.publish("q", fmt.Sprintf(`{"routingKey":"k.%d","payload":%d}`, i%2, i)))
 	}

@@ -22,7 +22,7 @@ import (
 	"leat/api"
 	httpapi "leat/api/http"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // bounded is a fake broker that delivers one message, and blocks each publish until the test lets it continue.
@@ -34,7 +34,7 @@ type bounded struct {
 	taken    chan struct{} // signals a new publish
 }
 
-var receipt = eventstore.Receipt{Delivery: 7, Message: 5}
+var receipt = domain.Receipt{Delivery: 7, Message: 5}
 
 func (b bounded) Poll(ctx context.Context, _ commands.PollRequest) ([]commands.Delivery, error) {
 	if b.wait {

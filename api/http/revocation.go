@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // untilRevoked wraps the handler of a command that may run for long. The command is cancelled, as if its client had
@@ -18,11 +18,11 @@ func (s *server) untilRevoked(handler func(*call) error) func(*call) error {
 		c.r = c.r.WithContext(ctx)
 		c.watchRight = watch
 		err := handler(c)
-		refusal, revoked := errors.AsType[*eventstore.Error](context.Cause(ctx))
+		refusal, revoked := errors.AsType[*domain.Error](context.Cause(ctx))
 		if err == nil || !revoked {
 			return err
 		}
-		stopped := eventstore.NewError(refusal.Code, "%s The command was stopped, and what it has done so far stays.", refusal.Message)
+		stopped := domain.NewError(refusal.Code, "%s The command was stopped, and what it has done so far stays.", refusal.Message)
 		if errors.Is(err, errResponseInterrupted) {
 			return fmt.Errorf("%w: %w", errResponseInterrupted, stopped)
 		}

@@ -9,6 +9,7 @@ import (
 	"leat/api"
 	"leat/api/access"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -63,8 +64,8 @@ func (s *server) scheduleWithRuns(c *call, schedule *queries.Schedule) (_ api.Sc
 }
 
 // heldRun returns an unfinished run that a circuit holds, or 0. After a run by hand, the run that causes the skips is not the last.
-func (s *server) heldRun(c *call, schedule *api.Schedule) eventstore.MessageID {
-	var candidates []eventstore.MessageID
+func (s *server) heldRun(c *call, schedule *api.Schedule) domain.MessageID {
+	var candidates []domain.MessageID
 	if schedule.SkippedFor != 0 {
 		candidates = append(candidates, schedule.SkippedFor)
 	}
@@ -87,7 +88,7 @@ func (s *server) heldRun(c *call, schedule *api.Schedule) eventstore.MessageID {
 // outcomesOf returns the outcome of each member of a family that the caller may read. It leaves out the copies that stay in an
 // error queue, because they say nothing about the run: it has failed even if they are acked, and may succeed while they wait.
 func (s *server) outcomesOf(c *call, family *queries.Lineage) (runs []api.ScheduleRun, err error) {
-	retryOf := map[eventstore.MessageID]*api.Forwarded{} // by message, the last failure that a retry loop is repeating
+	retryOf := map[domain.MessageID]*api.Forwarded{} // by message, the last failure that a retry loop is repeating
 	for _, m := range family.Members {
 		retryOf[m.ID] = retryOf[m.ParentID]
 		if m.SideCopy || !s.hasRight(c, access.Read, m.Channel) {
@@ -137,7 +138,7 @@ func outcomeOf(m *queries.Member) api.ScheduleRun {
 			run.Error = failureSummary(&e)
 		}
 
-		if e.Kind == eventstore.Kind("message."+m.State) || m.State == queries.Dead && e.Kind == eventstore.MessageDeadLettered {
+		if e.Kind == domain.Kind("message."+m.State) || m.State == queries.Dead && e.Kind == eventstore.MessageDeadLettered {
 			run.EndedAt = new(e.At.UTC())
 		}
 	}

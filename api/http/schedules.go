@@ -9,7 +9,7 @@ import (
 	"leat/api/access"
 	"leat/api/internal/entry"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -64,7 +64,7 @@ func (s *server) declareSchedule(c *call) error {
 	if err := s.authorizeEntry(c, entry.Publish, "", spec.Channel); err != nil {
 		return err
 	}
-	if _, err := s.authorizedSchedule(c, access.Publish); err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.ScheduleNotFound}) {
+	if _, err := s.authorizedSchedule(c, access.Publish); err != nil && !errors.Is(err, &domain.Error{Code: domain.ScheduleNotFound}) {
 		return err
 	}
 	wanted, err := commands.ScheduleSpecOf(c.pathParam("schedule"), spec)

@@ -20,6 +20,7 @@ import (
 	"leat/api/ws"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 	"leat/projections"
 	"leat/projections/async"
@@ -59,26 +60,26 @@ type Config struct {
 	Tasks       *eventstore.Tasks                           // the broker's maintenance tasks; default: none
 	Examine     func(ctx context.Context) api.Examination   // runs the checks of leat doctor; default: no findings
 	Streams     api.Streams
-	Closed      func(eventstore.ChannelID) // notifies local subscribers that a stream was closed; optional
-	RabbitMQ    http.Handler               // serves RabbitMQ's management API; default: not served
-	Metrics     *prometheus.Registry       // the server registers its metrics here; default: a new registry
-	Hosts       []string                   // host names of the broker, besides localhost and IP addresses; see ParseHosts
-	Origins     Origins                    // sites whose pages may subscribe and consume; default: the broker's own host
-	Heartbeat   time.Duration              // longest silence of a subscription, or of a request that accepts heartbeats; default 15 s
-	Stuck       time.Duration              // timeout for a client that stops reading or sending; default 60 s
-	Logger      *slog.Logger               // default slog.Default()
-	LogID       eventstore.LogID           // which every response names; default: none
-	Version     string                     // version of the broker, for the status and the document; default "dev"
-	DatabaseURL string                     // URL without the password, for the status; default: none
-	PublishBody int64                      // maximum size of a publish request; default 24 MiB, enough for 16 MiB in base64
-	Publishing  int64                      // memory for request bodies if Budget is nil; default 96 MiB
-	Budget      *budget.Pool               // memory budget for request bodies, shared with other transports; default: a private pool
+	Closed      func(domain.ChannelID) // notifies local subscribers that a stream was closed; optional
+	RabbitMQ    http.Handler           // serves RabbitMQ's management API; default: not served
+	Metrics     *prometheus.Registry   // the server registers its metrics here; default: a new registry
+	Hosts       []string               // host names of the broker, besides localhost and IP addresses; see ParseHosts
+	Origins     Origins                // sites whose pages may subscribe and consume; default: the broker's own host
+	Heartbeat   time.Duration          // longest silence of a subscription, or of a request that accepts heartbeats; default 15 s
+	Stuck       time.Duration          // timeout for a client that stops reading or sending; default 60 s
+	Logger      *slog.Logger           // default slog.Default()
+	LogID       domain.LogID           // which every response names; default: none
+	Version     string                 // version of the broker, for the status and the document; default "dev"
+	DatabaseURL string                 // URL without the password, for the status; default: none
+	PublishBody int64                  // maximum size of a publish request; default 24 MiB, enough for 16 MiB in base64
+	Publishing  int64                  // memory for request bodies if Budget is nil; default 96 MiB
+	Budget      *budget.Pool           // memory budget for request bodies, shared with other transports; default: a private pool
 
 	// StreamReads is the memory for pages of streams, shared with the subscriptions. Default: a private pool.
 	StreamReads *readbudget.Pool
 
 	// Delivered returns, for the metrics, how many messages of a stream this broker has delivered. It is optional.
-	Delivered func(stream eventstore.ChannelID) int64
+	Delivered func(stream domain.ChannelID) int64
 }
 
 // maxNonPublishBodyBytes is the greatest size of all bodies except those of publishes. It is enough for 10,000
@@ -131,7 +132,7 @@ func New(cfg Config) *Handler {
 		cfg.Examine = func(context.Context) api.Examination { return api.Examination{OK: true} }
 	}
 	if cfg.Closed == nil {
-		cfg.Closed = func(eventstore.ChannelID) {}
+		cfg.Closed = func(domain.ChannelID) {}
 	}
 	if cfg.Metrics == nil {
 		cfg.Metrics = prometheus.NewRegistry()

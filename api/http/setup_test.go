@@ -18,7 +18,7 @@ import (
 	"leat/api/access"
 	"leat/api/internal/servertest"
 	"leat/api/server"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -147,7 +147,7 @@ func (s site) declare(name, body string) {
 }
 
 // publish stores a message, given as JSON, and returns its id.
-func (s site) publish(queue, message string) eventstore.MessageID {
+func (s site) publish(queue, message string) domain.MessageID {
 	s.t.Helper()
 	r := s.must(http.StatusCreated, http.MethodPost, "/v1/channels/"+queue+"/messages", `{"messages":[`+message+`]}`)
 	return read[api.PublishResult](r).Messages[0].MessageID

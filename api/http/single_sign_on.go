@@ -8,7 +8,7 @@ import (
 
 	"leat/api"
 	"leat/api/access"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // singleSignOnPath is the path of the OIDC redirect URI.
@@ -42,7 +42,7 @@ func (s *server) singleSignOn(c *call) error {
 	case c.query.text("error") == "invalid_scope":
 		return s.retryLogIn(c, back)
 	case c.query.has("error"):
-		return eventstore.NewError(api.Unauthenticated, "The issuer refused the login: %.300q.", c.query.text("error"))
+		return domain.NewError(api.Unauthenticated, "The issuer refused the login: %.300q.", c.query.text("error"))
 	case c.query.has("state"):
 		return s.completeLogIn(c, back)
 	default:
@@ -89,13 +89,13 @@ func takeLogInState(c *call) (url.Values, error) {
 	state := c.query.text("state")
 	cookie, err := c.r.Cookie("leat_login_" + state)
 	if err != nil {
-		return nil, eventstore.NewError(eventstore.InvalidRequest,
+		return nil, domain.NewError(domain.InvalidRequest,
 			"This browser has not begun the login, or too long ago. Begin again at %s.", singleSignOnPath)
 	}
 	http.SetCookie(c.w, logInCookie(c.r, state, "", -1))
 	kept, err := url.ParseQuery(cookie.Value)
 	if err != nil || !isLocalPath(kept.Get("next")) {
-		return nil, eventstore.NewError(eventstore.InvalidRequest, "The cookie of the login is damaged. Begin again at %s.", singleSignOnPath)
+		return nil, domain.NewError(domain.InvalidRequest, "The cookie of the login is damaged. Begin again at %s.", singleSignOnPath)
 	}
 	return kept, nil
 }
@@ -106,7 +106,7 @@ func (s *server) retryLogIn(c *call, back string) error {
 	if kept, err := takeLogInState(c); err == nil && kept.Get("without") == "" {
 		return s.beginLogIn(c, back, kept.Get("next"), "groups")
 	}
-	return eventstore.NewError(api.Unauthenticated, `The issuer refused the login: "invalid_scope". Choose other scopes with leat serve --oidc-scopes.`)
+	return domain.NewError(api.Unauthenticated, `The issuer refused the login: "invalid_scope". Choose other scopes with leat serve --oidc-scopes.`)
 }
 
 // completeLogIn handles the OIDC callback and starts a session.

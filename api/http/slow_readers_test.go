@@ -13,7 +13,7 @@ import (
 
 	"leat/api"
 	httpapi "leat/api/http"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -58,7 +58,7 @@ func TestBlockedMemberHandsOver_Long(t *testing.T) {
 
 			// The keys repeat, so each partition has one of the last 64 messages.
 			const lastRound = backlogMessages - 64
-			seen := map[eventstore.Offset]bool{}
+			seen := map[domain.Offset]bool{}
 			for ; m.Offset < lastRound; m = second.message() {
 				seen[m.Offset] = true
 			}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -17,12 +17,12 @@ const (
 // minPositionParameters adds the read-your-writes parameters, minPosition and wait, that all projection queries accept.
 func minPositionParameters(more ...parameter) []parameter {
 	return append(more,
-		queryParameter[eventstore.Position]("minPosition", "wait until the response includes all events up to this position, which the response of a command has"),
+		queryParameter[domain.Position]("minPosition", "wait until the response includes all events up to this position, which the response of a command has"),
 		queryParameter[api.Duration]("wait", "how long to wait for minPosition, at most 1m; default 5s. After that the response is busy"))
 }
 
 // awaitMinPosition waits for minPosition, and returns the position of the projection.
-func (s *server) awaitMinPosition(c *call, projection string) (eventstore.Position, error) {
+func (s *server) awaitMinPosition(c *call, projection string) (domain.Position, error) {
 	q := &c.query
 	at := q.position("minPosition")
 	timeout := q.duration("wait")

@@ -11,6 +11,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // The statistics count the work of consumers. A query may wait until they contain the
@@ -94,24 +95,24 @@ func TestStatisticsRefuse(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("q", `{}`)
-	for query, code := range map[string]eventstore.Code{
-		"channel=nope": eventstore.ChannelNotFound,
-		"channel=":     eventstore.InvalidField,
-		"step=90s":     eventstore.InvalidField,
-		"step=-1m":     eventstore.InvalidField,
-		"from=2026-01-02T00:00:00Z&to=2026-01-01T00:00:00Z":         eventstore.InvalidField,
-		"from=2026-01-01T00:00:00Z&to=2026-03-01T00:00:00Z":         eventstore.InvalidField,
-		"from=2026-01-01T00:00:00Z&to=2026-01-03T00:00:00Z&step=1m": eventstore.InvalidField,
-		"from=yesterday":                     eventstore.InvalidField,
-		"wait=2m":                            eventstore.InvalidField,
-		"minPosition=0":                      eventstore.InvalidField,
-		"minPosition=987654321987&wait=10ms": eventstore.Busy,
-		"limit=5":                            eventstore.UnknownField,
+	for query, code := range map[string]domain.Code{
+		"channel=nope": domain.ChannelNotFound,
+		"channel=":     domain.InvalidField,
+		"step=90s":     domain.InvalidField,
+		"step=-1m":     domain.InvalidField,
+		"from=2026-01-02T00:00:00Z&to=2026-01-01T00:00:00Z":         domain.InvalidField,
+		"from=2026-01-01T00:00:00Z&to=2026-03-01T00:00:00Z":         domain.InvalidField,
+		"from=2026-01-01T00:00:00Z&to=2026-01-03T00:00:00Z&step=1m": domain.InvalidField,
+		"from=yesterday":                     domain.InvalidField,
+		"wait=2m":                            domain.InvalidField,
+		"minPosition=0":                      domain.InvalidField,
+		"minPosition=987654321987&wait=10ms": domain.Busy,
+		"limit=5":                            domain.UnknownField,
 	} {
 		require.Equal(t, code, s.call(http.MethodGet, "/v1/stats?"+query, "").problem().Code, query)
 	}
-	require.Equal(t, eventstore.InvalidField, s.call(http.MethodGet, "/v1/consumers?limit=0", "").problem().Code)
-	require.Equal(t, eventstore.ChannelNotFound, s.call(http.MethodGet, "/v1/failures?channel=nope", "").problem().Code)
+	require.Equal(t, domain.InvalidField, s.call(http.MethodGet, "/v1/consumers?limit=0", "").problem().Code)
+	require.Equal(t, domain.ChannelNotFound, s.call(http.MethodGet, "/v1/failures?channel=nope", "").problem().Code)
 }
 
 // The status of a projection shows a damaged event. An operator skips the event, and the
@@ -134,7 +135,7 @@ func TestProjectionsByHand(t *testing.T) {
 		}
 		return found
 	}
-	var bad eventstore.Position
+	var bad domain.Position
 	require.NoError(t, s.pool.QueryRow(context.Background(), `select leat_core.append('message.acked', 1, 'x', array[null]::bigint[])`).Scan(&bad))
 	require.Eventually(t, func() bool {
 		found := find("statistics")
@@ -162,7 +163,7 @@ func TestProjectionsByHand(t *testing.T) {
 	require.False(t, result.Changed)
 
 	page, err := broker.Events(ctx, client.EventsFilter{
-		Kinds: []eventstore.Kind{eventstore.ProjectionFailed, eventstore.ProjectionRetried, eventstore.ProjectionSkipped},
+		Kinds: []domain.Kind{eventstore.ProjectionFailed, eventstore.ProjectionRetried, eventstore.ProjectionSkipped},
 	})
 	require.NoError(t, err)
 	var told []string
@@ -184,7 +185,7 @@ func TestProjectionsByHand(t *testing.T) {
 		found := find("failures")
 		return len(found) == 1 && found[0].Generation == 2 && found[0].State == "live"
 	}, timeout, 10*time.Millisecond)
-	require.Equal(t, eventstore.ProjectionNotFound, s.must(http.StatusNotFound, http.MethodPost, "/v1/projections/x/stop", "").problem().Code)
+	require.Equal(t, domain.ProjectionNotFound, s.must(http.StatusNotFound, http.MethodPost, "/v1/projections/x/stop", "").problem().Code)
 }
 
 func TestOperatorWhoReleasesIsNoConsumer(t *testing.T) {

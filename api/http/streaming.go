@@ -12,13 +12,13 @@ import (
 
 	"leat/api"
 	"leat/api/internal/chunked"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 )
 
 // streamSubscription streams a subscription as NDJSON or Server-Sent Events, until the client disconnects or the
 // subscription ends.
-func (s *server) streamSubscription(c *call, f messageFraming, request eventstore.SubscribeRequest) error {
+func (s *server) streamSubscription(c *call, f messageFraming, request domain.SubscribeRequest) error {
 	control := http.NewResponseController(c.w)
 	ctx, release := s.streamingContext(c, func() {
 		// A client that does not read must not delay shutdown.
@@ -172,7 +172,7 @@ type streamingResponses struct {
 	cancels map[int]func()
 }
 
-var errShuttingDown = eventstore.NewError(eventstore.ShuttingDown, "The broker stops; connect again.")
+var errShuttingDown = domain.NewError(domain.ShuttingDown, "The broker stops; connect again.")
 
 // register returns a context that is canceled with its parent or at broker shutdown. Shutdown also runs the hurry
 // callback, which should unblock pending writes. The caller must call release when the response ends.
@@ -222,11 +222,11 @@ const (
 // messageFraming writes the messages of a stream as text.
 type messageFraming interface {
 	contentType() string
-	begin(b []byte, at eventstore.Subscribed, log eventstore.LogID) []byte
-	message(b []byte, m *eventstore.StreamMessage, lease eventstore.Lease) []byte
+	begin(b []byte, at domain.Subscribed, log domain.LogID) []byte
+	message(b []byte, m *domain.StreamMessage, lease domain.Lease) []byte
 	// heartbeatOrAssignment writes a heartbeat, or the new partitions of a group's member.
-	heartbeatOrAssignment(b []byte, batch *eventstore.StreamBatch) []byte
-	heartbeatFrame(b []byte, next eventstore.Offset, frame []byte) []byte
+	heartbeatOrAssignment(b []byte, batch *domain.StreamBatch) []byte
+	heartbeatFrame(b []byte, next domain.Offset, frame []byte) []byte
 	end(b []byte, p *api.Problem) []byte
 }
 
@@ -234,7 +234,7 @@ type messageFraming interface {
 // not expect them could take them for messages.
 type withHeartbeatFrames struct{ messageFraming }
 
-func (f withHeartbeatFrames) heartbeatOrAssignment(b []byte, batch *eventstore.StreamBatch) []byte {
+func (f withHeartbeatFrames) heartbeatOrAssignment(b []byte, batch *domain.StreamBatch) []byte {
 	if batch.Assigned {
 		return f.messageFraming.heartbeatOrAssignment(b, batch)
 	}
@@ -247,17 +247,17 @@ type ndjson struct{}
 
 func (ndjson) contentType() string { return ndjsonType }
 
-func (ndjson) begin(b []byte, _ eventstore.Subscribed, _ eventstore.LogID) []byte { return b }
+func (ndjson) begin(b []byte, _ domain.Subscribed, _ domain.LogID) []byte { return b }
 
-func (ndjson) message(b []byte, m *eventstore.StreamMessage, lease eventstore.Lease) []byte {
+func (ndjson) message(b []byte, m *domain.StreamMessage, lease domain.Lease) []byte {
 	return append(api.AppendStreamLine(b, m, lease), '\n')
 }
 
-func (ndjson) heartbeatOrAssignment(b []byte, _ *eventstore.StreamBatch) []byte {
+func (ndjson) heartbeatOrAssignment(b []byte, _ *domain.StreamBatch) []byte {
 	return append(b, '\n')
 }
 
-func (ndjson) heartbeatFrame(b []byte, _ eventstore.Offset, frame []byte) []byte {
+func (ndjson) heartbeatFrame(b []byte, _ domain.Offset, frame []byte) []byte {
 	return append(append(b, frame...), '\n')
 }
 
@@ -271,7 +271,7 @@ type sse struct {
 	// filtered is set if the subscriber gets only some messages. Heartbeats then carry an event id too, so that a
 	// reconnecting browser resumes after the skipped messages.
 	filtered bool
-	epoch    eventstore.Position // generation of the stream to which the offsets belong; set by begin
+	epoch    domain.Position // generation of the stream to which the offsets belong; set by begin
 }
 
 const (
@@ -283,7 +283,7 @@ const (
 
 func (sse) contentType() string { return sseType }
 
-func (f *sse) begin(b []byte, at eventstore.Subscribed, log eventstore.LogID) []byte {
+func (f *sse) begin(b []byte, at domain.Subscribed, log domain.LogID) []byte {
 	f.epoch = at.Next.Epoch
 	b = appendSSERetry(b, sseRetryMillis)
 	b = f.appendEventID(b, at.Next.Offset-1) // a browser has to resume here even if it has got no message
@@ -293,34 +293,34 @@ func (f *sse) begin(b []byte, at eventstore.Subscribed, log eventstore.LogID) []
 	return append(appendJSON(b, frame), "\n\n"...)
 }
 
-func (f *sse) message(b []byte, m *eventstore.StreamMessage, lease eventstore.Lease) []byte {
+func (f *sse) message(b []byte, m *domain.StreamMessage, lease domain.Lease) []byte {
 	b = f.appendEventID(b, m.Offset)
 	b = append(b, "event: message\ndata: "...)
 	return append(api.AppendStreamLine(b, m, lease), "\n\n"...)
 }
 
 // appendEventID writes the epoch and the offset after which a browser resumes.
-func (f *sse) appendEventID(b []byte, last eventstore.Offset) []byte {
+func (f *sse) appendEventID(b []byte, last domain.Offset) []byte {
 	b = append(b, "id: "...)
 	b = append(strconv.AppendInt(b, int64(f.epoch), 10), ':')
 	return append(strconv.AppendInt(b, int64(last), 10), '\n')
 }
 
 // startAfterEventID returns where a browser resumes. The ID has the offset -1 if it is at the beginning of the stream.
-func startAfterEventID(id string) (eventstore.Start, error) {
-	step := eventstore.Offset(1)
+func startAfterEventID(id string) (domain.Start, error) {
+	step := domain.Offset(1)
 	if epoch, atBeginning := strings.CutSuffix(id, ":-1"); atBeginning {
 		id = epoch + ":0"
 		step = 0
 	}
-	last, err := eventstore.ParseStreamPosition(id)
+	last, err := domain.ParseStreamPosition(id)
 	if err != nil || last.Epoch == 0 {
-		return eventstore.Start{}, invalidFieldError("Last-Event-ID", "must be the id of an event: the epoch of the stream and an offset, such as 17:100")
+		return domain.Start{}, invalidFieldError("Last-Event-ID", "must be the id of an event: the epoch of the stream and an offset, such as 17:100")
 	}
-	return eventstore.Start{Kind: eventstore.StartOffset, Epoch: last.Epoch, Offset: last.Offset + step}, nil
+	return domain.Start{Kind: domain.StartOffset, Epoch: last.Epoch, Offset: last.Offset + step}, nil
 }
 
-func (f *sse) heartbeatOrAssignment(b []byte, batch *eventstore.StreamBatch) []byte {
+func (f *sse) heartbeatOrAssignment(b []byte, batch *domain.StreamBatch) []byte {
 	if batch.Assigned {
 		b = append(b, "event: assigned\ndata: "...)
 		frame := api.AssignedFrameOf(batch.Held)
@@ -333,7 +333,7 @@ func (f *sse) heartbeatOrAssignment(b []byte, batch *eventstore.StreamBatch) []b
 	return append(b, '\n')
 }
 
-func (f *sse) heartbeatFrame(b []byte, next eventstore.Offset, frame []byte) []byte {
+func (f *sse) heartbeatFrame(b []byte, next domain.Offset, frame []byte) []byte {
 	b = f.appendEventID(b, next-1)
 	b = append(b, "event: heartbeat\ndata: "...)
 	return append(append(b, frame...), "\n\n"...)
@@ -392,7 +392,7 @@ func framingOf(r *http.Request, filtered bool) (messageFraming, error) {
 		}
 	}
 	if best == nil {
-		return nil, eventstore.NewError(api.NotAcceptable, "A subscription is served as %s, as %s, or over a WebSocket.", sseType, ndjsonType)
+		return nil, domain.NewError(api.NotAcceptable, "A subscription is served as %s, as %s, or over a WebSocket.", sseType, ndjsonType)
 	}
 	return best, nil
 }

@@ -6,6 +6,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -61,7 +62,7 @@ func routingKeyPatternOf(q *queryValues) (eventstore.Pattern, error) {
 // parsePattern parses the pattern in a field.
 func parsePattern(field, text string) (eventstore.Pattern, error) {
 	pattern, err := eventstore.ParsePattern(text)
-	if e, ok := errors.AsType[*eventstore.Error](err); ok {
+	if e, ok := errors.AsType[*domain.Error](err); ok {
 		e.Field = field
 	}
 	return pattern, err

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestStreams(t *testing.T) {
@@ -64,7 +64,7 @@ func TestStreams(t *testing.T) {
 	require.Equal(t, "ttl", p.Errors[0].Field)
 
 	ahead := s.call(http.MethodGet, "/v1/streams/s/messages?from=4", "").problem()
-	require.Equal(t, eventstore.OffsetAhead, ahead.Code)
+	require.Equal(t, domain.OffsetAhead, ahead.Code)
 	require.EqualValues(t, 3, ahead.Resume.Offset)
 	require.Equal(t, one.Epoch, ahead.Resume.Epoch)
 	notThere := s.must(404, http.MethodPost, "/v1/queues/s/poll", `{}`).problem()
@@ -73,7 +73,7 @@ func TestStreams(t *testing.T) {
 	s.declare("q", `{}`)
 	for _, path := range []string{"/v1/streams/q/messages", "/v1/streams/q/points", "/v1/streams/q/points/p"} {
 		p := s.must(404, http.MethodGet, path, "").problem()
-		require.Equal(t, eventstore.ChannelNotFound, p.Code)
+		require.Equal(t, domain.ChannelNotFound, p.Code)
 		require.Contains(t, p.Detail, "it is a queue. Consume it (/v1/queues/q/consume, leat consume) or poll it instead.", path)
 	}
 

@@ -13,6 +13,7 @@ import (
 	"leat/api/access"
 	"leat/api/ws"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -127,7 +128,7 @@ func (s *server) subscribe(c *call) error {
 	return s.streamSubscription(c, f, request)
 }
 
-var errUpgradeLost = eventstore.NewError(eventstore.InvalidRequest,
+var errUpgradeLost = domain.NewError(domain.InvalidRequest,
 	"This WebSocket request has arrived without its Upgrade header. A proxy in front of the broker has to pass on the headers Upgrade and Connection.")
 
 // lostItsUpgrade reports whether a request began as a WebSocket handshake. Proxies remove Upgrade by default, but keep the key.
@@ -137,9 +138,9 @@ func lostItsUpgrade(r *http.Request) bool {
 
 // serveSubscribeHead responds to HEAD with the headers of GET. It does not subscribe, so the current reader keeps the
 // replication point.
-func (s *server) serveSubscribeHead(c *call, f messageFraming, request eventstore.SubscribeRequest) error {
+func (s *server) serveSubscribeHead(c *call, f messageFraming, request domain.SubscribeRequest) error {
 	if request.Point != "" { // a point overrides the from parameter
-		request.Start = eventstore.Start{Kind: eventstore.StartEarliest, Epoch: request.Start.Epoch}
+		request.Start = domain.Start{Kind: domain.StartEarliest, Epoch: request.Start.Epoch}
 	}
 	if _, err := s.Queries.StreamMessages(c.ctx(), request.Stream, queries.StreamFilter{Start: request.Start, Limit: 1}); err != nil {
 		return err
@@ -176,9 +177,9 @@ const maxFlowControlWindow = 1_000_000
 
 // subscribeRequest reads the parameters. They are the same for WebSockets, Server-Sent Events and
 // NDJSON.
-func subscribeRequest(c *call) (eventstore.SubscribeRequest, error) {
+func subscribeRequest(c *call) (domain.SubscribeRequest, error) {
 	q := &c.query
-	request := eventstore.SubscribeRequest{
+	request := domain.SubscribeRequest{
 		Stream:     c.nameParam(),
 		Point:      q.nonEmptyText("point"),
 		Partitions: int(q.numberUpTo("partitions", 64)),

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // socket is a WebSocket connection to the API.
@@ -91,14 +91,14 @@ func TestSubscribeFlow(t *testing.T) {
 	c := s.dial(at + "?point=p&from=earliest&window=5")
 	began := expect[api.SubscribedFrame](c, api.FrameSubscribed)
 	require.False(t, began.Resumed)
-	require.Equal(t, eventstore.Offset(5), began.End)
+	require.Equal(t, domain.Offset(5), began.End)
 	require.Equal(t, []int{0, 1, 2, 3, 4}, c.offsets(5))
 	c.send(`{"type":"commit","offset":1}`)
-	require.Equal(t, eventstore.Offset(1), expect[api.CommittedFrame](c, api.FrameCommitted).Offset)
-	for frame, code := range map[string]eventstore.Code{
-		`{"type":"commit","offset":0}`:                                eventstore.CommitBehind,
-		`{"type":"commit","offset":99}`:                               eventstore.OffsetAhead,
-		fmt.Sprintf(`{"type":"commit","offset":2,"epoch":%d}`, 1<<40): eventstore.EpochChanged,
+	require.Equal(t, domain.Offset(1), expect[api.CommittedFrame](c, api.FrameCommitted).Offset)
+	for frame, code := range map[string]domain.Code{
+		`{"type":"commit","offset":0}`:                                domain.CommitBehind,
+		`{"type":"commit","offset":99}`:                               domain.OffsetAhead,
+		fmt.Sprintf(`{"type":"commit","offset":2,"epoch":%d}`, 1<<40): domain.EpochChanged,
 	} {
 		c.send(frame)
 		e := expect[api.ErrorFrame](c, api.FrameError)
@@ -123,7 +123,7 @@ func TestSubscribeFlow(t *testing.T) {
 	s.must(200, http.MethodPost, "/v1/streams/s/points/p/commit", fmt.Sprintf(`{"epoch":%d,"offset":3}`, began.Epoch))
 	require.NoError(t, response.Body.Close())
 	c = s.dial(at + "?point=p&key=b")
-	require.Equal(t, eventstore.Offset(4), expect[api.SubscribedFrame](c, api.FrameSubscribed).Next)
+	require.Equal(t, domain.Offset(4), expect[api.SubscribedFrame](c, api.FrameSubscribed).Next)
 	require.Equal(t, []int{5}, c.offsets(1), "what does not match is passed over")
 
 	// The stream is deleted and declared again.

@@ -18,7 +18,7 @@ import (
 	httpapi "leat/api/http"
 	"leat/api/internal/chunked"
 	"leat/api/internal/streamfake"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // faked is a test server for the HTTP API, backed by a fake in-memory stream.
@@ -131,7 +131,7 @@ func TestSubscribeNDJSON(t *testing.T) {
 	for line := l.line(); !strings.Contains(line, `{"n":3}`); line = l.line() {
 		require.Empty(t, line)
 	}
-	s.stream.End(eventstore.NewError(eventstore.ChannelNotFound, "It was deleted."))
+	s.stream.End(domain.NewError(domain.ChannelNotFound, "It was deleted."))
 	for line := l.line(); !strings.HasPrefix(line, `{"error":{`); line = l.line() {
 		require.Empty(t, line)
 	}
@@ -166,7 +166,7 @@ func TestSubscribeSSE(t *testing.T) {
 	l = s.open("/v1/streams/s/subscribe?from=earliest", "text/event-stream", header{"Last-Event-ID": "7:1"})
 	l.block()
 	require.Regexp(t, `^id: 7:2\n`, event(l.block))
-	s.stream.Assign(eventstore.Lease{Partition: 1, Generation: 17})
+	s.stream.Assign(domain.Lease{Partition: 1, Generation: 17})
 	require.Equal(t, "event: assigned\ndata: {\"type\":\"assigned\",\"leases\":[\"1:17\"],\"partitions\":[1]}\n", event(l.block))
 
 	// With a filter, heartbeats contain the position.
@@ -175,7 +175,7 @@ func TestSubscribeSSE(t *testing.T) {
 	require.Equal(t, ": heartbeat\nid: 7:2\n", filtered.block())
 
 	// A browser always reconnects to an SSE stream, so after a permanent error the server sets a retry delay of a day.
-	s.stream.End(eventstore.NewError(eventstore.PointTaken, "Another one reads."))
+	s.stream.End(domain.NewError(domain.PointTaken, "Another one reads."))
 	last := event(l.block)
 	require.Regexp(t, `^retry: 86400000\nevent: error\ndata: \{.*"code":"point_taken".*\}\n$`, last)
 	l.ended()
@@ -194,7 +194,7 @@ func TestSubscribeEndsAtStop(t *testing.T) {
 	require.Regexp(t, `^retry: 2000\nevent: error\n`, sse.block())
 	sse.ended()
 	p := s.call(http.MethodGet, "/v1/streams/s/subscribe", "").problem()
-	require.Equal(t, eventstore.ShuttingDown, p.Code)
+	require.Equal(t, domain.ShuttingDown, p.Code)
 }
 
 // A client that does not read delays neither other clients nor a shutdown.

@@ -13,7 +13,7 @@ import (
 	"leat/api/internal/entry"
 	"leat/api/internal/strict"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/priority"
 )
 
@@ -75,7 +75,7 @@ func (s *server) transact(c *call) error {
 		return err
 	}
 	if len(body.Publish)+len(body.Ack)+len(body.Commit)+len(body.Cancel) > maxTransactionParts {
-		return eventstore.NewError(eventstore.BatchTooLarge, "A transaction has at most %d parts.", maxTransactionParts)
+		return domain.NewError(domain.BatchTooLarge, "A transaction has at most %d parts.", maxTransactionParts)
 	}
 	if err := admitTransaction(c, &body); err != nil {
 		return err
@@ -135,7 +135,7 @@ func (s *server) parseAcksAndCommits(c *call, body transactionBody) (t commands.
 		}
 		t.Commit = append(t.Commit, commands.PointCommit{
 			Stream: commit.Stream, Point: commit.Point, Actor: c.actor, From: *cmp.Or(commit.From, commit.Offset),
-			Last: eventstore.StreamPosition{Epoch: commit.Epoch, Offset: *commit.Offset}, Lease: commit.Lease, Generation: commit.Generation,
+			Last: domain.StreamPosition{Epoch: commit.Epoch, Offset: *commit.Offset}, Lease: commit.Lease, Generation: commit.Generation,
 			Reader: commit.Reader,
 		})
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestTransactionTakesEffectOnce(t *testing.T) {
@@ -26,7 +26,7 @@ func TestTransactionTakesEffectOnce(t *testing.T) {
 			"ack":[{"queue":"in","receipts":%s}],"commit":[{"stream":"s","point":"p","offset":0}]}`, version, receipts(d)))
 	}
 	problem := transact(s, 409, 0, in[0]).problem()
-	require.Equal(t, eventstore.VersionConflict, problem.Code)
+	require.Equal(t, domain.VersionConflict, problem.Code)
 	require.Equal(t, "publish[0]", problem.Errors[0].Field)
 	transact(s.user("a", "application", may("s", "publish", "consume"), may("in", "consume")), 403, 1, in[0])
 	transact(s.user("b", "application", may("s", "publish", "consume"), may("out", "publish")), 403, 1, in[0])
@@ -43,9 +43,9 @@ func TestTransactionTakesEffectOnce(t *testing.T) {
 	require.False(t, result.Duplicate)
 	require.EqualValues(t, 2, result.Publish[0].Messages[0].Version)
 	require.True(t, read[api.TransactionResult](transact(s, 200, 1, in[0])).Duplicate)
-	require.Equal(t, eventstore.PointMoved, transact(s, 409, 2, in[1]).problem().Code)
+	require.Equal(t, domain.PointMoved, transact(s, 409, 2, in[1]).problem().Code)
 	require.Equal(t, 1, read[api.SettleResult](s.must(200, "POST", "/v1/queues/in/release", `{"receipts":`+receipts(in[1])+`}`)).Settled)
-	require.Equal(t, eventstore.AlreadySettled, transact(s, 409, 2, in[1]).problem().Code)
+	require.Equal(t, domain.AlreadySettled, transact(s, 409, 2, in[1]).problem().Code)
 	s.poll("out", 1)
 	require.Equal(t, "1..2 1=1 2=2 next 0", s.key("a"))
 

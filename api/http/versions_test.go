@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/projections"
 )
 
@@ -77,7 +77,7 @@ func TestVersionsAreChecked(t *testing.T) {
 		`{"messages":[{"routingKey":"b","payload":1}],"expectedVersions":{"a":2}}`,
 	} {
 		problem := post(409, body).problem()
-		require.Equal(t, eventstore.VersionConflict, problem.Code)
+		require.Equal(t, domain.VersionConflict, problem.Code)
 		require.Equal(t, &api.KeyVersion{RoutingKey: "a", Version: 3}, problem.Current)
 	}
 	require.Equal(t, "1..0 next 0", s.key("b"))
@@ -131,7 +131,7 @@ func TestVersionsAreCheckedWithoutAppending(t *testing.T) {
 	require.Empty(t, read[api.PublishResult](check(201, "limits", `{"a":1,"":0}`)).Messages)
 	require.Equal(t, &api.KeyVersion{RoutingKey: "a", Version: 1}, check(409, "limits", `{"a":0}`).problem().Current)
 	require.Equal(t, &api.KeyVersion{}, check(409, "limits", `{"":1}`).problem().Current)
-	require.Equal(t, eventstore.BatchEmpty, check(422, "limits", `{}`).problem().Code)
+	require.Equal(t, domain.BatchEmpty, check(422, "limits", `{}`).problem().Code)
 	check(422, "plain", `{"a":0}`)
 
 	transact := func(status int, id string) reply {

@@ -9,6 +9,7 @@ import (
 
 	"leat/api/access"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -19,7 +20,7 @@ func (s *server) hasRight(c *call, need access.Right, channel string) bool {
 // hideUnreadableMessages removes the messages that the caller may not read from a lineage. The requested message stays, so
 // that the later access check fails if it is unreadable.
 func (s *server) hideUnreadableMessages(c *call, family *queries.Lineage) {
-	hidden := map[eventstore.MessageID]int{} // for each message, the number of hidden ones among it and its ancestors
+	hidden := map[domain.MessageID]int{} // for each message, the number of hidden ones among it and its ancestors
 	var kept []queries.Member
 	for _, m := range family.Members {
 		hidden[m.ID] = hidden[m.ParentID]

@@ -11,6 +11,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/priority"
 	"leat/eventstore/supervise"
 	"leat/queries"
@@ -86,7 +87,7 @@ type archiver struct {
 	lastErr    error
 	retryDelay time.Duration
 	retryAt    time.Time
-	blockedAt  *eventstore.Position // the settled position, if the last run failed behind an open transaction
+	blockedAt  *domain.Position // the settled position, if the last run failed behind an open transaction
 }
 
 const (
@@ -152,7 +153,7 @@ func (a *archiver) attempt(ctx context.Context) error {
 	a.retryDelay = supervise.Backoff{Min: a.pollInterval, Max: 24 * a.pollInterval}.Next(a.retryDelay)
 	a.retryAt = time.Now().Add(a.retryDelay)
 	a.blockedAt = nil
-	if errors.Is(failure, &eventstore.Error{Code: eventstore.Busy}) {
+	if errors.Is(failure, &domain.Error{Code: domain.Busy}) {
 		a.blockedAt = &settled
 	}
 	return nil
@@ -175,7 +176,7 @@ func (a *archiver) isUnblocked(ctx context.Context) (bool, error) {
 // opaqueArchiveError hides the wrapped cause of an archive error, so that a timeout or truncated file is not mistaken for a
 // database outage.
 func opaqueArchiveError(err error) error {
-	if _, ours := errors.AsType[*eventstore.Error](err); ours || err == nil {
+	if _, ours := errors.AsType[*domain.Error](err); ours || err == nil {
 		return err
 	}
 	return errors.New(err.Error())

@@ -17,6 +17,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -26,7 +27,7 @@ type growing struct {
 	grow func()
 }
 
-func (s growing) Verify(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
+func (s growing) Verify(ctx context.Context, after domain.ChainPoint) (domain.ChainPage, error) {
 	s.grow()
 	page, err := s.logSource.Verify(ctx, after)
 	page.More = true
@@ -37,7 +38,7 @@ func TestRetentionAndErasuresFollowARunThatIsBehind_Long(t *testing.T) {
 	t.Parallel()
 	s := newTiers(t)
 	s.add("Ada")
-	var dropped eventstore.Position
+	var dropped domain.Position
 	pages, erased := 0, false
 	require.NoError(t, s.archiveFrom(growing{s.source(), func() {
 		pages++
@@ -75,7 +76,7 @@ func (s *tiers) backlog(pages int, each func(left int) error) longLog {
 	}}
 }
 
-func (s longLog) Seal(ctx context.Context) (eventstore.Position, error) {
+func (s longLog) Seal(ctx context.Context) (domain.Position, error) {
 	sealed, err := s.logSource.Seal(ctx)
 	if *s.pages > 0 {
 		return endOfLongLog, err
@@ -83,18 +84,18 @@ func (s longLog) Seal(ctx context.Context) (eventstore.Position, error) {
 	return sealed, err
 }
 
-func (s longLog) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
+func (s longLog) Copy(ctx context.Context, w io.Writer, from, to domain.Position, kept bool) error {
 	if from > endOfLongLog {
 		return nil
 	}
 	return s.logSource.Copy(ctx, w, from, to, kept)
 }
 
-func (s longLog) Verify(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
+func (s longLog) Verify(ctx context.Context, after domain.ChainPoint) (domain.ChainPage, error) {
 	if *s.pages > 0 {
 		*s.pages--
 		if err := s.each(); err != nil {
-			return eventstore.ChainPage{}, err
+			return domain.ChainPage{}, err
 		}
 	}
 	page, err := s.logSource.Verify(ctx, after)
@@ -111,9 +112,9 @@ func TestRetentionPassesAnErasureEarlyInABacklog_Long(t *testing.T) {
 	require.Positive(t, s.drop())
 	s.eraseKey("Ada")
 	s.eraseKey("Bob")
-	erasure := eventstore.Position(s.id(`select min(position) from leat.events where kind = 'message.erased'`))
+	erasure := domain.Position(s.id(`select min(position) from leat.events where kind = 'message.erased'`))
 	s.endPartition()
-	var dropped eventstore.Position
+	var dropped domain.Position
 	require.NoError(t, s.archiveFrom(s.backlog(20, func(left int) error {
 		switch left {
 		case 15:
@@ -150,7 +151,7 @@ type erasing struct {
 	erase func()
 }
 
-func (s erasing) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
+func (s erasing) Copy(ctx context.Context, w io.Writer, from, to domain.Position, kept bool) error {
 	defer s.erase()
 	return s.logSource.Copy(ctx, w, from, to, kept)
 }
@@ -178,7 +179,7 @@ func TestExportIsTheLogOfTheAPI(t *testing.T) {
 	require.NoError(t, err)
 	var want, got strings.Builder
 	require.NoError(t, s.source().Copy(t.Context(), &want, 1, sealed, false))
-	_, export, err := s.store.PlanExport(t.Context(), eventstore.ChainPoint{})
+	_, export, err := s.store.PlanExport(t.Context(), domain.ChainPoint{})
 	require.NoError(t, err)
 	_, faults, err := export(t.Context(), &got)
 	require.NoError(t, err)
@@ -202,7 +203,7 @@ func TestArchiveThatEndsBeforeAnErasure_Long(t *testing.T) {
 	s := newTiers(t)
 	s.exec(`select leat.publish('q', '"Ada wrote"', 'Ada'), leat.publish('q', '"Bob wrote"', 'Bob')`)
 	source := lostLog{erasing{s.source(), sync.OnceFunc(func() { s.eraseKey("Ada") })}}
-	_, _, err := archive.Write(t.Context(), source, s.dir, archive.NDJSON, func(_, _ eventstore.Position) {})
+	_, _, err := archive.Write(t.Context(), source, s.dir, archive.NDJSON, func(_, _ domain.Position) {})
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 	cause := fmt.Sprint("before the erasure at position ", s.id(`select position from leat.events where kind = 'message.erased'`))
 	_, err = archive.Verify(t.Context(), archive.VerifyConfig{Dir: s.dir})
@@ -257,7 +258,7 @@ type watched struct {
 	beforeRead func()
 }
 
-func (s watched) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[api.Event, error] {
+func (s watched) Events(ctx context.Context, kind domain.Kind, from domain.Position) iter.Seq2[api.Event, error] {
 	if kind == eventstore.MessageErased || kind == eventstore.LogDropped {
 		s.beforeRead()
 	}
@@ -270,7 +271,7 @@ type overtaken struct {
 	reads *int
 }
 
-func (s overtaken) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[api.Event, error] {
+func (s overtaken) Events(ctx context.Context, kind domain.Kind, from domain.Position) iter.Seq2[api.Event, error] {
 	if kind != eventstore.LogDropped {
 		return s.logSource.Events(ctx, kind, from)
 	}
@@ -279,7 +280,7 @@ func (s overtaken) Events(ctx context.Context, kind eventstore.Kind, from events
 		return s.logSource.Events(ctx, kind, from)
 	}
 	return func(yield func(api.Event, error) bool) {
-		yield(api.Event{}, eventstore.NewError(eventstore.EventsGone, "Retention has dropped these events."))
+		yield(api.Event{}, domain.NewError(domain.EventsGone, "Retention has dropped these events."))
 	}
 }
 
@@ -293,7 +294,7 @@ func TestADropDuringAnErasureFailsNoRun_Long(t *testing.T) {
 }
 
 // quoteInPauseReason stops a point at a message with an error text, ends the partition, and returns the trimmed message.
-func (s *tiers) quoteInPauseReason(stream, text string) eventstore.MessageID {
+func (s *tiers) quoteInPauseReason(stream, text string) domain.MessageID {
 	s.exec(fmt.Sprintf(`select leat_core.declare_channel('%s', 'stream', 'stream', '{"retention_messages": 1}', 'test')`, stream))
 	s.exec(fmt.Sprintf(`select leat.create_point('%s', 'p'), leat_core.set_failure_policy('%[1]s', 'p', 1, null, null, 'test')`, stream))
 	id := s.id(`select leat.publish($1, '1')`, stream)
@@ -315,8 +316,8 @@ func TestErasureOfAMessageThatIsDroppedDuringARun_Long(t *testing.T) {
 		s.add("Bob")
 		s.eraseKey("Bob")
 		dropAndErase := sync.OnceFunc(func() {
-			require.Greater(t, s.drop(), eventstore.Position(ada))
-			s.mustErase(commands.EraseRequest{IDs: []eventstore.MessageID{ada, quoted}})
+			require.Greater(t, s.drop(), domain.Position(ada))
+			s.mustErase(commands.EraseRequest{IDs: []domain.MessageID{ada, quoted}})
 		})
 		reads := 0
 		require.NoError(t, s.archiveFrom(watched{s.source(), func() {

@@ -16,6 +16,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/archive/archivetest"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -64,7 +65,7 @@ type database struct {
 }
 
 type stored struct {
-	id      eventstore.MessageID
+	id      domain.MessageID
 	erased  bool
 	archive string // a former archive that may be the only place of the message
 }
@@ -126,10 +127,10 @@ func (m *copyModel) publish(d *database) {
 }
 
 // pick returns the key of a message from a position on that an erasure can reach, or one without messages.
-func (m *copyModel) pick(d *database, from eventstore.Position) string {
+func (m *copyModel) pick(d *database, from domain.Position) string {
 	keys := slices.DeleteFunc(slices.Sorted(maps.Keys(d.messages)), func(key string) bool {
 		x := d.messages[key]
-		return x.erased || x.archive != "" || eventstore.Position(x.id) < from
+		return x.erased || x.archive != "" || domain.Position(x.id) < from
 	})
 	if len(keys) == 0 {
 		return "nobody"
@@ -137,7 +138,7 @@ func (m *copyModel) pick(d *database, from eventstore.Position) string {
 	return keys[m.random.IntN(len(keys))]
 }
 
-func (m *copyModel) erase(d *database, key string, archived ...commands.ArchivedMessage) eventstore.Position {
+func (m *copyModel) erase(d *database, key string, archived ...commands.ArchivedMessage) domain.Position {
 	done, err := d.commands.Erase(m.Context(), commands.EraseRequest{RoutingKey: &key, Archived: archived})
 	require.NoError(m, err)
 	if x, exists := d.messages[key]; exists {
@@ -148,7 +149,7 @@ func (m *copyModel) erase(d *database, key string, archived ...commands.Archived
 }
 
 func (m *copyModel) write(d *database) error {
-	_, _, err := archive.Write(m.Context(), commandLine{d.source()}, m.link, "", func(_, _ eventstore.Position) {})
+	_, _, err := archive.Write(m.Context(), commandLine{d.source()}, m.link, "", func(_, _ domain.Position) {})
 	return err
 }
 
@@ -179,7 +180,7 @@ func (m *copyModel) expire(d *database) error {
 	return err
 }
 
-func (m *copyModel) begin(d *database) eventstore.Position {
+func (m *copyModel) begin(d *database) domain.Position {
 	log, err := (&eventstore.Retention{Store: d.store}).State(m.Context())
 	require.NoError(m, err)
 	return log.Begin
@@ -242,7 +243,7 @@ func (m *copyModel) clone() {
 	}
 	begin := m.begin(m.original)
 	for key, x := range m.original.messages {
-		if eventstore.Position(x.id) < begin && x.archive == "" && !x.erased {
+		if domain.Position(x.id) < begin && x.archive == "" && !x.erased {
 			m.original.messages[key] = stored{id: x.id, archive: former}
 		}
 	}
@@ -252,7 +253,7 @@ func (m *copyModel) clone() {
 
 // requireOwnErasures requires that a log records no erasure but its own.
 func (m *copyModel) requireOwnErasures(d *database) {
-	var erased []eventstore.MessageID
+	var erased []domain.MessageID
 	require.NoError(m, d.pool.QueryRow(m.Context(), `select array(select unnest(message_ids) from leat.events where kind = 'message.erased')`).Scan(&erased))
 	for _, x := range d.messages {
 		require.True(m, x.erased || !slices.Contains(erased, x.id), "message %d was erased", x.id)

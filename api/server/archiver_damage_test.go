@@ -14,20 +14,20 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/archive/archivetest"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/queries"
 )
 
-var errDamaged = &eventstore.Error{Code: eventstore.ArchiveDamaged}
+var errDamaged = &domain.Error{Code: domain.ArchiveDamaged}
 
 // intact returns the events of the intact files, one per line.
 func (s *tiers) intact() (text string) {
-	for first := eventstore.Position(0); ; {
+	for first := domain.Position(0); ; {
 		err := archive.Search(s.Context(), s.dir, archive.Filter{From: first}, func(_ *wire.Event, line []byte) (bool, error) {
 			text += string(line) + "\n"
 			return true, nil
@@ -35,7 +35,7 @@ func (s *tiers) intact() (text string) {
 		if err == nil {
 			return text
 		}
-		var damage *eventstore.Error
+		var damage *domain.Error
 		require.ErrorAs(s, err, &damage)
 		first = damage.First
 	}
@@ -116,7 +116,7 @@ func TestErasureAroundADamagedFileOfAClosedArchive_Long(t *testing.T) {
 		s.id(`select leat.publish('q', '1', $1, '{"customer": "Ada"}')`, key)
 		s.add("Bob")
 		var err error
-		m, _, err = archive.Write(t.Context(), log, dir, "", func(_, _ eventstore.Position) {})
+		m, _, err = archive.Write(t.Context(), log, dir, "", func(_, _ domain.Position) {})
 		require.NoError(t, err)
 	}
 	_, err := s.commands.OpenCircuit(t.Context(), commands.CircuitRequest{Queue: "q", RoutingKey: "key-of-Ada"})
@@ -172,11 +172,11 @@ func (s *tiers) drain(queue string) string {
 	return s.text(fmt.Sprintf(`select coalesce(string_agg(convert_from(payload, 'utf8'), ' '), '') from leat.poll('%s', 100)`, queue))
 }
 
-func (s *tiers) rangeOf(path string) [][2]eventstore.Position {
+func (s *tiers) rangeOf(path string) [][2]domain.Position {
 	m, err := archivetest.Manifest(s.dir)
 	require.NoError(s, err)
 	f := m.Files[slices.IndexFunc(m.Files, func(f archive.File) bool { return f.Name == filepath.Base(path) })]
-	return [][2]eventstore.Position{{f.From, f.To}}
+	return [][2]domain.Position{{f.From, f.To}}
 }
 
 func TestRestoreWithoutADamagedFile_Long(t *testing.T) {
@@ -185,7 +185,7 @@ func TestRestoreWithoutADamagedFile_Long(t *testing.T) {
 	declare := func(name, kind, mode string) {
 		s.exec(fmt.Sprintf(`select leat_core.declare_channel('%s', '%s', '%s', '{}', 'test')`, name, kind, mode))
 	}
-	publish := func(channel, text string) eventstore.MessageID {
+	publish := func(channel, text string) domain.MessageID {
 		return s.id(fmt.Sprintf(`select leat.publish('%s', '"%s"')`, channel, text))
 	}
 	declare("news", "stream", "stream")
@@ -234,12 +234,12 @@ func TestRestoreWithoutADamagedFile_Long(t *testing.T) {
 		verified, err := archive.Verify(t.Context(), archive.VerifyConfig{Dir: s.dir})
 		require.NoError(t, err)
 		require.Equal(t, gap, verified.Missing)
-		page, err := s.source().Verify(t.Context(), eventstore.ChainPoint{})
+		page, err := s.source().Verify(t.Context(), domain.ChainPoint{})
 		require.NoError(t, err)
 		require.Equal(t, gap, page.Missing)
 
 		_, err = s.queries.Message(t.Context(), lost)
-		require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.EventsGone})
+		require.ErrorIs(t, err, &domain.Error{Code: domain.EventsGone})
 		require.Equal(t, "calm 0, news 2", s.text(`select string_agg(c.name || ' ' || s.first_offset, ', ' order by c.name)
 			from leat.streams s join leat.channels c on c.id = s.channel_id`))
 		require.Equal(t, "3", s.text(`select sum(cardinality(ids))::text from leat.queue_runs`))
@@ -274,7 +274,7 @@ func TestRestoreWithoutItsBeginning_Long(t *testing.T) {
 		putBack := s.save(file)
 		s.flipBit(file)
 		next, result := s.restored(archive.RestoreConfig{SkipDamaged: true})
-		require.Contains(t, result.Missing, [2]eventstore.Position{m.Files[i].From, m.Files[i].To})
+		require.Contains(t, result.Missing, [2]domain.Position{m.Files[i].From, m.Files[i].To})
 		require.Equal(t, want, next.drain("jobs")+" "+next.text(`select first_offset::text from leat.streams`))
 		require.NoError(t, next.archive())
 		require.Contains(t, next.archived(), "Bob wrote")

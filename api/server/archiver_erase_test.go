@@ -12,6 +12,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 	"leat/eventstore/wire"
 	"leat/migrations/dbtest"
@@ -35,7 +36,7 @@ func TestArchiverErasesEffects(t *testing.T) {
 	require.NoError(t, evidence.Keys{key}.Create(b.store.KeyFile))
 	require.NoError(t, b.prepareArchive(ctx, Config{Archive: dir, ArchiveInterval: time.Microsecond}))
 	require.NoError(t, b.enableArchiveFallback(ctx, dir))
-	publish := func(payload, key, dedupID string, causes ...eventstore.MessageID) (id eventstore.MessageID) {
+	publish := func(payload, key, dedupID string, causes ...domain.MessageID) (id domain.MessageID) {
 		const sql = `select leat.publish('q', to_json($1::text), $2, dedup_id => nullif($3, ''), caused_by => $4)`
 		require.NoError(t, pool.QueryRow(ctx, sql, payload, key, dedupID, causes).Scan(&id))
 		return id
@@ -54,11 +55,11 @@ func TestArchiverErasesEffects(t *testing.T) {
 
 	plan, _, err := b.queries.PlanErasure(ctx, archive.Selection{RoutingKey: new("Ada"), WithEffects: true})
 	require.NoError(t, err)
-	var planned []eventstore.MessageID
+	var planned []domain.MessageID
 	for _, m := range plan.Messages {
 		planned = append(planned, m.MessageID)
 	}
-	require.Equal(t, []eventstore.MessageID{order, invoice, mail}, planned)
+	require.Equal(t, []domain.MessageID{order, invoice, mail}, planned)
 
 	_, err = b.commands.Erase(ctx, commands.EraseRequest{RoutingKey: new("Ada"), WithEffects: true, FindEffects: b.queries.Effects})
 	require.NoError(t, err)
@@ -81,9 +82,9 @@ func TestArchiverErasesEffects(t *testing.T) {
 	m, err = b.queries.Message(ctx, invoice)
 	require.NoError(t, err)
 	require.Empty(t, m.Payload)
-	var erasure eventstore.Position
+	var erasure domain.Position
 	require.NoError(t, pool.QueryRow(ctx, `select position from leat.events where kind = 'message.erased' and $1 = any (message_ids)`, invoice).Scan(&erasure))
-	proof, err := b.store.Prove(ctx, eventstore.ProofRequest{MessageID: invoice, Events: []eventstore.Position{eventstore.Position(invoice), erasure}})
+	proof, err := b.store.Prove(ctx, eventstore.ProofRequest{MessageID: invoice, Events: []domain.Position{domain.Position(invoice), erasure}})
 	require.NoError(t, err)
 	var data []string
 	for _, e := range proof.Events {

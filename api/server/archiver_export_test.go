@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -26,7 +27,7 @@ func TestExportThatRetentionOvertakes(t *testing.T) {
 	work()
 	require.NoError(t, s.archive())
 
-	read := func(r *queries.LogReader, chunks int) (positions []eventstore.Position) {
+	read := func(r *queries.LogReader, chunks int) (positions []domain.Position) {
 		for ; chunks > 0 && !r.Done(); chunks-- {
 			require.NoError(t, r.Next(t.Context(), func(e *queries.Event) { positions = append(positions, e.Position) }))
 		}
@@ -35,14 +36,14 @@ func TestExportThatRetentionOvertakes(t *testing.T) {
 	type export struct {
 		filter    queries.EventsFilter
 		reader    *queries.LogReader
-		want, got []eventstore.Position
+		want, got []domain.Position
 	}
 	var exports []export
 	for _, f := range []queries.EventsFilter{
 		{},
 		{From: 1, Limit: 150},
 		{RoutingKey: new("ann")},
-		{Channel: "jobs", Kinds: []eventstore.Kind{eventstore.MessageAcked}},
+		{Channel: "jobs", Kinds: []domain.Kind{eventstore.MessageAcked}},
 	} {
 		f.WithArchive = true
 		open := func() *queries.LogReader {

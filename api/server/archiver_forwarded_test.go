@@ -6,8 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -16,7 +16,7 @@ func TestForwardedFailuresOutliveRetention_Long(t *testing.T) {
 	s := newTiers(t)
 	s.exec(`select leat_core.declare_channel('errors', 'queue', 'standard', '{}', 'test');
 		select leat_core.declare_channel('mails', 'queue', 'standard', '{"dead_letter_to": "errors", "dead_letter_keep": false}', 'test')`)
-	reject := func() eventstore.MessageID {
+	reject := func() domain.MessageID {
 		id := s.id(`select leat.publish('mails', '1')`)
 		s.exec(`select leat.nack('mails', array(select receipt from leat.poll('mails', 1)), 'deadLetter')`)
 		return id
@@ -29,7 +29,7 @@ func TestForwardedFailuresOutliveRetention_Long(t *testing.T) {
 	s.exec(`select leat.ack('errors', array(select receipt from leat.poll('errors', 1)))`)
 	s.endPartition()
 	s.add("Ada")
-	require.Greater(t, s.drop(), eventstore.Position(failed))
+	require.Greater(t, s.drop(), domain.Position(failed))
 	reader, err := archive.NewReader(t.Context(), s.dir)
 	require.NoError(t, err)
 

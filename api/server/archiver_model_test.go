@@ -23,6 +23,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/archive/archivetest"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
@@ -70,7 +71,7 @@ type archiveModel struct {
 }
 
 type modelMessage struct {
-	id, copied           eventstore.MessageID
+	id, copied           domain.MessageID
 	cause                *modelMessage
 	key, body, dedup, of string
 	erased, pending      bool // pending: erased from the log, but not yet from the archive
@@ -84,8 +85,8 @@ func (m *archiveModel) pickLive() *modelMessage {
 	return live[m.random.IntN(len(live))]
 }
 
-func (m *archiveModel) idOrCopy(x *modelMessage) eventstore.MessageID {
-	return []eventstore.MessageID{x.id, x.copied}[m.random.IntN(2)]
+func (m *archiveModel) idOrCopy(x *modelMessage) domain.MessageID {
+	return []domain.MessageID{x.id, x.copied}[m.random.IntN(2)]
 }
 
 func (m *archiveModel) publish() {
@@ -95,7 +96,7 @@ func (m *archiveModel) publish() {
 		if m.random.IntN(2) == 0 {
 			x.dedup = fmt.Sprintf("dedup-%d.", n)
 		}
-		var causes []eventstore.MessageID
+		var causes []domain.MessageID
 		if cause := m.pickLive(); cause != nil && m.random.IntN(2) == 0 {
 			x.cause, causes = cause, append(causes, m.idOrCopy(cause))
 		}
@@ -182,7 +183,7 @@ func (m *archiveModel) erase() {
 	}
 	if _, err := m.commands.Erase(m.Context(), request); err != nil {
 		require.NotEmpty(m, m.backups, err)
-		require.ErrorIs(m, err, &eventstore.Error{Code: eventstore.ArchiveDamaged}) // a rejected erasure must have changed nothing
+		require.ErrorIs(m, err, &domain.Error{Code: domain.ArchiveDamaged}) // a rejected erasure must have changed nothing
 		return
 	}
 	for _, x := range erased {
@@ -197,7 +198,7 @@ func (m *archiveModel) requestFor(chosen *modelMessage) commands.EraseRequest {
 	request := commands.EraseRequest{WithEffects: m.random.IntN(2) == 0, FindEffects: m.queries.Effects}
 	switch m.random.IntN(3) {
 	case 0:
-		request.IDs = []eventstore.MessageID{m.idOrCopy(chosen)}
+		request.IDs = []domain.MessageID{m.idOrCopy(chosen)}
 	case 1:
 		request.Headers = fmt.Appendf(nil, `{"of": %q}`, chosen.of)
 	default:
@@ -274,7 +275,7 @@ func (d dying) step() {
 	}
 }
 
-func (d dying) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
+func (d dying) Copy(ctx context.Context, w io.Writer, from, to domain.Position, kept bool) error {
 	defer d.step()
 	return d.logSource.Copy(ctx, w, from, to, kept)
 }
@@ -285,7 +286,7 @@ func (d dying) Note(ctx context.Context, r eventstore.ArchivedRange) error {
 	return d.logSource.Note(ctx, r)
 }
 
-func (d dying) Erase(ctx context.Context, actor, reason string, ids []eventstore.MessageID) error {
+func (d dying) Erase(ctx context.Context, actor, reason string, ids []domain.MessageID) error {
 	defer d.step()
 	return d.logSource.Erase(ctx, actor, reason, ids)
 }
@@ -377,7 +378,7 @@ func (m *archiveModel) compare() {
 }
 
 func (m *archiveModel) compareMessage(q *queries.Queries, x *modelMessage, what string) {
-	for _, id := range []eventstore.MessageID{x.id, x.copied} {
+	for _, id := range []domain.MessageID{x.id, x.copied} {
 		got, err := q.Message(m.Context(), id)
 		require.NoError(m, err, what)
 		if x.erased {
@@ -386,7 +387,7 @@ func (m *archiveModel) compareMessage(q *queries.Queries, x *modelMessage, what 
 			require.Equal(m, []string{`"` + x.body + `"`, x.key}, []string{string(got.Payload), got.RoutingKey}, what)
 		}
 	}
-	var want, got []eventstore.MessageID
+	var want, got []domain.MessageID
 	descends := map[*modelMessage]bool{}
 	for _, other := range m.messages {
 		if descends[other] = other == x || descends[other.cause]; descends[other] {

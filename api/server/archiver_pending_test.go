@@ -15,6 +15,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/archive/archivetest"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -25,7 +26,7 @@ type interrupted struct {
 	by func()
 }
 
-func (s *interrupted) Seal(ctx context.Context) (eventstore.Position, error) {
+func (s *interrupted) Seal(ctx context.Context) (domain.Position, error) {
 	if by := s.by; by != nil {
 		s.by = nil
 		by()
@@ -51,7 +52,7 @@ func (s *tiers) archiveFrom(source archive.ErasingSource) error {
 	return follower.Run(s.Context())
 }
 
-func (s *tiers) id(sql string, args ...any) (id eventstore.MessageID) {
+func (s *tiers) id(sql string, args ...any) (id domain.MessageID) {
 	require.NoError(s, s.pool.QueryRow(s.Context(), sql, args...).Scan(&id))
 	return id
 }
@@ -92,8 +93,8 @@ func TestErasureIsPendingUntilTheFilesHaveIt_Long(t *testing.T) {
 	defer func() { _ = tx.Rollback(t.Context()) }()
 	_, err = tx.Exec(t.Context(), `select leat.publish('other', '1')`)
 	require.NoError(t, err)
-	s.mustErase(commands.EraseRequest{IDs: []eventstore.MessageID{bob}})
-	require.ErrorIs(t, s.archive(), &eventstore.Error{Code: eventstore.Busy})
+	s.mustErase(commands.EraseRequest{IDs: []domain.MessageID{bob}})
+	require.ErrorIs(t, s.archive(), &domain.Error{Code: domain.Busy})
 	require.NoError(t, tx.Commit(t.Context()))
 	finish("Bob")
 

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestArchiverResumesWhenAnOpenTransactionEnds_Long(t *testing.T) {
@@ -24,9 +24,9 @@ func TestArchiverResumesWhenAnOpenTransactionEnds_Long(t *testing.T) {
 	defer func() { _ = tx.Rollback(t.Context()) }()
 	_, err = tx.Exec(t.Context(), `select leat.publish('other', '1')`)
 	require.NoError(t, err)
-	s.mustErase(commands.EraseRequest{IDs: []eventstore.MessageID{ada}})
+	s.mustErase(commands.EraseRequest{IDs: []domain.MessageID{ada}})
 
-	busy := &eventstore.Error{Code: eventstore.Busy}
+	busy := &domain.Error{Code: domain.Busy}
 	require.ErrorIs(t, s.archiver.run(t.Context()), busy)
 	failedAt := s.archiver.lastRunAt
 	require.ErrorIs(t, s.archiver.run(t.Context()), busy)

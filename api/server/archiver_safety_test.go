@@ -23,6 +23,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/archive/archivetest"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 	"leat/migrations/dbtest"
 	"leat/queries"
@@ -83,7 +84,7 @@ func (s *tiers) endPartition() {
 	s.exec(`select leat_core.append('access.denied', null, 'test')`)
 }
 
-func (s *tiers) drop() eventstore.Position {
+func (s *tiers) drop() domain.Position {
 	dropped, err := (&eventstore.Retention{Store: s.store, Age: 1}).Drop(s.Context())
 	require.NoError(s, err)
 	return dropped
@@ -217,7 +218,7 @@ func TestDamagedArchive_Long(t *testing.T) {
 	require.ErrorContains(t, s.archive(), "but it had reached")
 	_, _, err := s.queries.PlanErasure(t.Context(), archive.Selection{RoutingKey: new("Eve")})
 	require.ErrorContains(t, err, "but it had reached", "a dry run would count too few")
-	_, _, err = archive.Write(t.Context(), logSource{s.store, s.queries, s.commands}, s.dir, "", func(_, _ eventstore.Position) {})
+	_, _, err = archive.Write(t.Context(), logSource{s.store, s.queries, s.commands}, s.dir, "", func(_, _ domain.Position) {})
 	require.Error(t, err)
 	require.Equal(t, before, s.files())
 }
@@ -232,7 +233,7 @@ func TestKeptEventsWaitForTheirFiles_Long(t *testing.T) {
 		s.exec(fmt.Sprintf(`select leat.publish('%s', '"%[1]s waits"')`, queue))
 	}
 	file := s.add("Bob")
-	expire := func() eventstore.Position {
+	expire := func() domain.Position {
 		s.endPartition()
 		require.NoError(t, s.archive())
 		return s.drop()

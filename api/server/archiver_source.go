@@ -13,6 +13,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 	"leat/queries"
 )
@@ -33,7 +34,7 @@ type concurrentSource struct {
 // Concurrency leaves most connections to the broker's clients.
 func (s concurrentSource) Concurrency() int { return min(4, s.poolSize/4) }
 
-func (s concurrentSource) PlanExport(ctx context.Context, after eventstore.ChainPoint) (page eventstore.ChainPage, export eventstore.ExportFunc, err error) {
+func (s concurrentSource) PlanExport(ctx context.Context, after domain.ChainPoint) (page domain.ChainPage, export eventstore.ExportFunc, err error) {
 	if after.To == 0 {
 		if after, err = s.store.ChainStart(ctx); err != nil {
 			return page, nil, err
@@ -42,7 +43,7 @@ func (s concurrentSource) PlanExport(ctx context.Context, after eventstore.Chain
 	return s.store.PlanExport(ctx, after)
 }
 
-func (s logSource) Seal(ctx context.Context) (eventstore.Position, error) {
+func (s logSource) Seal(ctx context.Context) (domain.Position, error) {
 	if err := s.store.SealAll(ctx, 0); err != nil {
 		return 0, err
 	}
@@ -53,7 +54,7 @@ func (s logSource) Seal(ctx context.Context) (eventstore.Position, error) {
 	return seal.To, nil
 }
 
-func (s logSource) Verify(ctx context.Context, after eventstore.ChainPoint) (page eventstore.ChainPage, err error) {
+func (s logSource) Verify(ctx context.Context, after domain.ChainPoint) (page domain.ChainPage, err error) {
 	if after.To == 0 {
 		if after, err = s.store.ChainStart(ctx); err != nil {
 			return page, err
@@ -62,7 +63,7 @@ func (s logSource) Verify(ctx context.Context, after eventstore.ChainPoint) (pag
 	return s.store.VerifyChain(ctx, after, nil)
 }
 
-func (s logSource) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
+func (s logSource) Copy(ctx context.Context, w io.Writer, from, to domain.Position, kept bool) error {
 	log, err := s.queries.ReadLog(ctx, queries.EventsFilter{From: from, To: to, Kept: kept, AcrossGaps: true})
 	for lines := []byte{}; err == nil && !log.Done(); lines = lines[:0] {
 		err = log.Next(ctx, func(e *queries.Event) {
@@ -76,9 +77,9 @@ func (s logSource) Copy(ctx context.Context, w io.Writer, from, to eventstore.Po
 	return err
 }
 
-func (s logSource) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[api.Event, error] {
+func (s logSource) Events(ctx context.Context, kind domain.Kind, from domain.Position) iter.Seq2[api.Event, error] {
 	return func(yield func(api.Event, error) bool) {
-		for filter := (queries.EventsFilter{From: from, Kinds: []eventstore.Kind{kind}, AcrossGaps: true}); ; {
+		for filter := (queries.EventsFilter{From: from, Kinds: []domain.Kind{kind}, AcrossGaps: true}); ; {
 			page, next, err := s.queries.Events(ctx, filter)
 			if err != nil {
 				yield(api.Event{}, err)
@@ -97,7 +98,7 @@ func (s logSource) Events(ctx context.Context, kind eventstore.Kind, from events
 	}
 }
 
-func (s logSource) Published(ctx context.Context, positions []eventstore.Position, visit func(*api.Event)) (eventstore.Position, error) {
+func (s logSource) Published(ctx context.Context, positions []domain.Position, visit func(*api.Event)) (domain.Position, error) {
 	log, err := (&eventstore.Retention{Store: s.store}).State(ctx)
 	for i := 0; err == nil && i < len(positions); i++ {
 		var found []queries.Event
@@ -109,11 +110,11 @@ func (s logSource) Published(ctx context.Context, positions []eventstore.Positio
 	return log.Begin, err
 }
 
-func (s logSource) Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error) {
+func (s logSource) Transactions(ctx context.Context, from, to domain.Position) ([][2]domain.Position, error) {
 	return s.store.Transactions(ctx, from, to)
 }
 
-func (s logSource) Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error) {
+func (s logSource) Segments(ctx context.Context, after, to domain.Position) ([]json.RawMessage, error) {
 	return s.store.ExportSegments(ctx, after, to)
 }
 
@@ -122,7 +123,7 @@ func (s logSource) Note(ctx context.Context, r eventstore.ArchivedRange) error {
 	return err
 }
 
-func (s logSource) Erase(ctx context.Context, actor, reason string, ids []eventstore.MessageID) error {
+func (s logSource) Erase(ctx context.Context, actor, reason string, ids []domain.MessageID) error {
 	for some := range slices.Chunk(ids, commands.MaxMessageIDs) {
 		if _, err := s.commands.Erase(ctx, commands.EraseRequest{IDs: some, Actor: actor, Reason: reason, LogOnly: true}); err != nil {
 			return err

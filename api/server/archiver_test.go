@@ -14,6 +14,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/archive/archivetest"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 	"leat/migrations/dbtest"
 	"leat/queries"
@@ -60,8 +61,8 @@ func TestArchiver(t *testing.T) {
 
 	// The archiver must not carry out a request that was refused, or one that selects no message.
 	_, err := b.commands.Erase(ctx, commands.EraseRequest{Channel: "other", RoutingKey: new("k")})
-	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.ChannelNotFound})
-	_, err = b.commands.Erase(ctx, commands.EraseRequest{IDs: []eventstore.MessageID{999}})
+	require.ErrorIs(t, err, &domain.Error{Code: domain.ChannelNotFound})
+	_, err = b.commands.Erase(ctx, commands.EraseRequest{IDs: []domain.MessageID{999}})
 	require.ErrorContains(t, err, "There is no message 999")
 	_, err = b.commands.Erase(ctx, commands.EraseRequest{Channel: "q", RoutingKey: new("k"), From: 1 << 50})
 	require.NoError(t, err)
@@ -130,11 +131,11 @@ func TestRetentionWaitsForAFailingErasure_Long(t *testing.T) {
 	history := queries.New(pool)
 	history.ContinueInto(reader)
 
-	var id eventstore.MessageID
+	var id domain.MessageID
 	execute(t, pool, `select leat_core.declare_channel('q', 'queue', 'fifo', '{}', 'test'); select leat.publish('q', '"Ada"', routing_key => 'k')`)
 	require.NoError(t, pool.QueryRow(ctx, `select position from leat.events where kind = 'message.published'`).Scan(&id))
 	require.NoError(t, b.archiver.follower.Run(ctx))
-	_, err = b.commands.Erase(ctx, commands.EraseRequest{IDs: []eventstore.MessageID{id}})
+	_, err = b.commands.Erase(ctx, commands.EraseRequest{IDs: []domain.MessageID{id}})
 	require.NoError(t, err)
 	execute(t, pool, `select setval('leat.position_seq', 1500); select leat_core.make_partitions(1000); select leat.publish('q', '"Bob"')`)
 
@@ -147,7 +148,7 @@ func TestRetentionWaitsForAFailingErasure_Long(t *testing.T) {
 	require.ErrorContains(t, b.archiver.follower.Run(ctx), manifest.Files[0].Name)
 	require.NoError(t, os.Rename(first+".away", first))
 
-	dropAndRead := func() eventstore.Position {
+	dropAndRead := func() domain.Position {
 		dropped, err := (&eventstore.Retention{Store: b.store, Age: 1}).Drop(ctx)
 		require.NoError(t, err)
 		m, err := history.Message(ctx, id)

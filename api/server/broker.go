@@ -23,6 +23,7 @@ import (
 	"leat/api/internal/chunked"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 	"leat/migrations"
 	"leat/migrations/pgserver"
@@ -314,7 +315,7 @@ func (b *broker) prepareDatabase(ctx context.Context, config Config) error {
 	// before it would count as lost. Other publishers get their turn in the pause.
 	for {
 		err = b.store.NoticeRestore(ctx, true)
-		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || !supervise.Sleep(ctx, time.Second) {
+		if !errors.Is(err, &domain.Error{Code: domain.Busy}) || !supervise.Sleep(ctx, time.Second) {
 			return err
 		}
 	}
@@ -331,7 +332,7 @@ type streamsAdapter struct {
 }
 
 // Subscribe begins a subscription.
-func (s streamsAdapter) Subscribe(ctx context.Context, request eventstore.SubscribeRequest) (api.Subscription, error) {
+func (s streamsAdapter) Subscribe(ctx context.Context, request domain.SubscribeRequest) (api.Subscription, error) {
 	read := commands.Read{
 		Actor: request.Actor, Request: "subscribe", Channels: []string{request.Stream}, From: int64(request.Start.Offset),
 		Selection: fmt.Sprintln(request.Start.Kind, request.Start.Time, request.Point, request.Pattern),

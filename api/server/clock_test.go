@@ -10,6 +10,7 @@ import (
 	"leat/api"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // misdate moves the last event of a kind into the future, as if the clock had been ahead when it was appended.
@@ -87,7 +88,7 @@ func TestRetentionGoesOnAfterTheClockWasAhead(t *testing.T) {
 	log, err := (&eventstore.Retention{Store: s.store, Age: time.Hour}).State(t.Context())
 	require.NoError(t, err)
 	misdated := log.Partitions[1]
-	require.Contains(t, misdated.Pins, eventstore.LogPin{What: "young", Position: misdated.Low}, "it is only as old as the events after it")
+	require.Contains(t, misdated.Pins, domain.LogPin{What: "young", Position: misdated.Low}, "it is only as old as the events after it")
 	require.Equal(t, misdated.High-1, s.drop())
 
 	s.misdate("access.denied", "1 year") // now the first event of the log

@@ -10,7 +10,7 @@ import (
 	"leat/api/access"
 	httpapi "leat/api/http"
 	"leat/api/internal/tokentext"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/replication"
 )
 
@@ -68,7 +68,7 @@ type Config struct {
 
 	parsedConfigFile *api.Configuration // the parsed Configuration file, or nil
 	disableArchiving bool               // continuous archiving is to be turned off (Archive was set to ArchiveOff)
-	logID            eventstore.LogID   // the log that the database holds
+	logID            domain.LogID       // the log that the database holds
 	schemaUpgraded   bool               // this start upgraded the schema, locking out older brokers
 
 	metricsListener net.Listener // listens on MetricsListen

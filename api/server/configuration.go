@@ -12,7 +12,7 @@ import (
 	"leat/api"
 	httpapi "leat/api/http"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -31,7 +31,7 @@ func readConfiguration(name string) (*api.Configuration, error) {
 
 // withProblemList expands an error to list each of its problems on its own line.
 func withProblemList(err error) error {
-	e, ok := errors.AsType[*eventstore.Error](err)
+	e, ok := errors.AsType[*domain.Error](err)
 	if !ok || len(e.Errors) < 2 {
 		return err
 	}
@@ -80,7 +80,7 @@ func configuringActor() string {
 }
 
 func isTemporary(err error) bool {
-	e, ok := errors.AsType[*eventstore.Error](err)
+	e, ok := errors.AsType[*domain.Error](err)
 	return ok && e.Code.Temporary()
 }
 

@@ -19,6 +19,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
 	"leat/eventstore/priority"
 	"leat/migrations"
@@ -134,7 +135,7 @@ func migrateWithCheck(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logg
 // transaction that it waits for. Other transactions continue between two tries.
 func retryWhileInUse(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, migrate func() error) error {
 	busy := func(err error) bool {
-		return errors.Is(eventstore.FromPg(err), &eventstore.Error{Code: eventstore.Busy})
+		return errors.Is(eventstore.FromPg(err), &domain.Error{Code: domain.Busy})
 	}
 	told := ""
 	for {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // checkRetention lists what keeps old log partitions from being dropped. This is informational, since the data may be
@@ -47,7 +48,7 @@ func (d *doctor) checkRetention(ctx context.Context) {
 
 // describeRetentionPins describes the pins (reasons to keep events) in complete log partitions: all that block retention, and the
 // five oldest others.
-func describeRetentionPins(partitions []eventstore.LogPartition) (notes []string) {
+func describeRetentionPins(partitions []domain.LogPartition) (notes []string) {
 	seen := map[string]bool{"young": true, "checkpoint": true}
 	others := 0
 	for _, p := range partitions {

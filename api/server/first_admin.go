@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/safefile"
 	"leat/eventstore/spec"
 )
@@ -67,7 +67,7 @@ func (b *broker) createAdmin(ctx context.Context, file string) (made bool, err e
 		return false, err
 	}
 	_, err = b.commands.CreateUser(ctx, "leat", commands.UserSpec{Name: firstAdminName, Role: spec.RoleAdmin, Token: &secret})
-	if errors.Is(err, &eventstore.Error{Code: eventstore.UserConflict}) {
+	if errors.Is(err, &domain.Error{Code: domain.UserConflict}) {
 		return false, nil // another broker was faster
 	}
 	if err != nil {

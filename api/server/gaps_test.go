@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
-	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/domain"
 	"leat/projections"
@@ -26,7 +25,7 @@ import (
 type gapStory struct {
 	*tiers
 	lost    []int
-	missing [][2]eventstore.Position
+	missing [][2]domain.Position
 }
 
 const gapStoryDays = 5
@@ -114,9 +113,9 @@ func (s *gapStory) live(ann string) {
 	oldest := found.Messages[len(found.Messages)-1].ID
 	lineage, err := s.queries.Lineage(ctx, oldest, queries.LineageFilter{})
 	require.NoError(s, err)
-	require.Equal(s, slices.ContainsFunc(s.missing, func(gap [2]eventstore.Position) bool { return gap[0] > eventstore.Position(oldest) }), len(lineage.Missing) > 0)
+	require.Equal(s, slices.ContainsFunc(s.missing, func(gap [2]domain.Position) bool { return gap[0] > domain.Position(oldest) }), len(lineage.Missing) > 0)
 
-	now, err := s.queries.MomentAt(ctx, eventstore.Position(s.id(`select leat.publish('jobs', '"new"')`)))
+	now, err := s.queries.MomentAt(ctx, domain.Position(s.id(`select leat.publish('jobs', '"new"')`)))
 	require.NoError(s, err)
 	past, err := s.queries.ChannelAsOf(ctx, "jobs", now)
 	require.NoError(s, err)
@@ -172,7 +171,7 @@ func TestLifeAfterAGap_Long(t *testing.T) {
 	require.True(t, page.BeforeGap)
 
 	// A later erasure does not pass for a loss, and the key's erasure removes the record of its loss.
-	_, err = s.commands.Erase(ctx, commands.EraseRequest{IDs: []eventstore.MessageID{s.id(`select message_id from leat.read_key('accounts', 'ann', 2, 1)`)}})
+	_, err = s.commands.Erase(ctx, commands.EraseRequest{IDs: []domain.MessageID{s.id(`select message_id from leat.read_key('accounts', 'ann', 2, 1)`)}})
 	require.NoError(t, err)
 	s.start(s.pool, s.dir)
 	s.requireEntities("after an erasure", "1 4 5 2-2:erasure:false 3-3:retention:true")
@@ -204,7 +203,7 @@ func TestGapOfAnEarlierRelease_System(t *testing.T) {
 	}
 
 	// An erasure after that does not pass for a loss, even next to the gap.
-	_, err := s.commands.Erase(t.Context(), commands.EraseRequest{IDs: []eventstore.MessageID{s.id(`select message_id from leat.read_key('accounts', 'ann', 4, 1)`)}})
+	_, err := s.commands.Erase(t.Context(), commands.EraseRequest{IDs: []domain.MessageID{s.id(`select message_id from leat.read_key('accounts', 'ann', 4, 1)`)}})
 	require.NoError(t, err)
 	s.start(s.pool, s.dir)
 	s.requireEntities("after an erasure", "1 2 5 3-3:retention:true 4-4:erasure:false")
@@ -223,7 +222,7 @@ func TestDetachedPartition_System(t *testing.T) {
 	s.exec(`select leat.publish('accounts', '3', 'ann')`)
 	_, err := s.commands.Republish(t.Context(), commands.RepublishRequest{Source: "accounts", Target: "copies"})
 	require.NoError(t, err)
-	s.mustErase(commands.EraseRequest{IDs: []eventstore.MessageID{erased}})
+	s.mustErase(commands.EraseRequest{IDs: []domain.MessageID{erased}})
 	s.exec(s.text(fmt.Sprintf(`select 'alter table leat.events detach partition leat.' || name from leat.partitions where low <= %d and high > %[1]d`, detached)))
 
 	s.start(s.pool, s.dir)
@@ -271,7 +270,7 @@ func TestGapBeforeCommitsAndVersions_System(t *testing.T) {
 	s, _ = s.restored(archive.RestoreConfig{SkipDamaged: true})
 	s.exec(`select leat.publish('accounts', '3', 'ann'), leat.publish('news', '2')`)
 	require.Equal(t, "2", s.text(`select string_agg(convert_from(payload, 'utf8'), ' ') from leat.read_point('news', 'p')`))
-	page, err := s.queries.StreamMessages(t.Context(), "copies", queries.StreamFilter{Start: eventstore.Start{Kind: eventstore.StartEarliest}})
+	page, err := s.queries.StreamMessages(t.Context(), "copies", queries.StreamFilter{Start: domain.Start{Kind: domain.StartEarliest}})
 	require.NoError(t, err)
 	require.Len(t, page.Messages, 1)
 	require.Equal(t, `"after"`, string(page.Messages[0].Payload))

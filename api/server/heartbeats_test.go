@@ -18,7 +18,7 @@ import (
 	"leat/api/client"
 	httpapi "leat/api/http"
 	"leat/api/internal/heartbeat"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/progress"
 )
 
@@ -120,7 +120,7 @@ func TestHeartbeatsInTheClient(t *testing.T) {
 	_, err := b.client.Channel(b.atThirdHeartbeat("", b.lock("leat.channels")), "unknown")
 	var problem *api.Problem
 	require.ErrorAs(t, err, &problem)
-	require.Equal(t, eventstore.ChannelNotFound, problem.Code)
+	require.Equal(t, domain.ChannelNotFound, problem.Code)
 	require.Equal(t, http.StatusNotFound, problem.Status)
 	metrics := b.send("GET /metrics").Body.String()
 	require.Regexp(t, `(?m)^leat_http.*(404|4xx).* 1$`, metrics, "the broker counts the real status")
@@ -174,7 +174,7 @@ func TestOwnTransportsGetRealResponses(t *testing.T) {
 	notFound := func(err error) {
 		problem := new(api.Problem)
 		if assert.ErrorAs(t, err, &problem) {
-			assert.Equal(t, eventstore.ChannelNotFound, problem.Code)
+			assert.Equal(t, domain.ChannelNotFound, problem.Code)
 		}
 	}
 	release := b.lock("leat.channels")

@@ -14,6 +14,7 @@ import (
 	httpapi "leat/api/http"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/queries"
 	"leat/replication/mirrors"
@@ -27,17 +28,17 @@ type mirrorHost struct {
 	head    *eventstore.Head // tracks the end of the log
 	broker  string           // ID of this broker in leat.brokers
 	logger  *slog.Logger
-	logID   eventstore.LogID // which each message names
+	logID   domain.LogID // which each message names
 }
 
 // run works until the context ends. While the database is unavailable, it tries again.
 func (m *mirrorHost) run(ctx context.Context) error {
 	runner := mirrors.Runner{
 		Pool: m.queries.Pool(), Logger: m.logger, LogID: m.logID, Assigned: m.listAssigned, Resolve: resolveMirrorTarget,
-		Subscribe: func(ctx context.Context, request eventstore.SubscribeRequest) (mirrors.Subscription, error) {
+		Subscribe: func(ctx context.Context, request domain.SubscribeRequest) (mirrors.Subscription, error) {
 			return m.streams.Subscribe(ctx, request)
 		},
-		Follow: func(ctx context.Context, from eventstore.Position) (mirrors.Log, error) {
+		Follow: func(ctx context.Context, from domain.Position) (mirrors.Log, error) {
 			reader, err := m.queries.FollowLog(ctx, from)
 			return logFollower{m, reader}, err
 		},
@@ -84,7 +85,7 @@ type logFollower struct {
 }
 
 // Next implements mirrors.Log.
-func (f logFollower) Next(ctx context.Context, idle time.Duration) (events []mirrors.Event, next eventstore.Position, err error) {
+func (f logFollower) Next(ctx context.Context, idle time.Duration) (events []mirrors.Event, next domain.Position, err error) {
 	if f.reader.Done() {
 		waiting, cancel := context.WithTimeout(ctx, idle)
 		defer cancel()

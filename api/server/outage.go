@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
 	"leat/projections"
 )
@@ -22,7 +23,7 @@ const (
 	outageRetryInterval = time.Second     // while it does not
 )
 
-var errDatabaseLost = eventstore.NewError(eventstore.DatabaseUnavailable, "The broker has lost its database; connect again.")
+var errDatabaseLost = domain.NewError(domain.DatabaseUnavailable, "The broker has lost its database; connect again.")
 
 // outageWatch lets the clients of a broker go when it has lost its database, because another broker may still have it.
 // A load balancer moves only new connections, and heartbeats would keep the old ones here.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/replication"
 )
 
@@ -79,7 +79,7 @@ func (d *cachedDiskCheck) Ready(ctx context.Context) api.Check {
 	err := d.check(ctx)
 	result := api.Check{Name: "disk", OK: true}
 	d.lastAt = time.Now()
-	if full, ok := errors.AsType[*eventstore.Error](err); ok && full.Code == eventstore.DiskFull {
+	if full, ok := errors.AsType[*domain.Error](err); ok && full.Code == domain.DiskFull {
 		result = api.Check{Name: "disk", Detail: full.Message}
 	} else if err != nil {
 		result.Detail = "unknown: " + err.Error()

@@ -9,14 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // The check of the disk writes to it, so frequent probes share one check.
 func TestProbesShareACheckOfTheDisk(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		checks, full := 0, &eventstore.Error{Code: eventstore.DiskFull, Message: "full"}
+		checks, full := 0, &domain.Error{Code: domain.DiskFull, Message: "full"}
 		var err error
 		disk := &cachedDiskCheck{check: func(context.Context) error { checks++; return err }}
 		for range 10 {

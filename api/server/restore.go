@@ -17,6 +17,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
 	"leat/eventstore/safefile"
 	"leat/migrations/pgserver"
@@ -103,7 +104,7 @@ func writeNewToken(file string, secret commands.Secret) error {
 // (generations of offsets).
 type restoreGate struct {
 	store      atomic.Pointer[eventstore.Store] // nil until the broker has made its first check
-	logID      eventstore.LogID
+	logID      domain.LogID
 	stopBroker context.CancelCauseFunc // stops the broker
 }
 
@@ -133,7 +134,7 @@ func (g *restoreGate) check(ctx context.Context, conn *pgx.Conn) error {
 	}
 	err := store.NoticeRestoreOn(ctx, conn)
 	var unchecked bool
-	if errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) && conn.QueryRow(ctx, restoreUncheckedSQL).Scan(&unchecked) == nil && unchecked {
+	if errors.Is(err, &domain.Error{Code: domain.Busy}) && conn.QueryRow(ctx, restoreUncheckedSQL).Scan(&unchecked) == nil && unchecked {
 		return &pgconn.PgError{Severity: "FATAL", Code: "57P03", Message: "a new epoch waits for an open transaction that has published"}
 	}
 	if conn.IsClosed() {

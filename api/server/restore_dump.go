@@ -15,6 +15,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 	"leat/eventstore/pgsession"
 	"leat/migrations/pgserver"
@@ -62,9 +63,9 @@ func RestoreDump(ctx context.Context, config Config, dump string, pseudonymKey [
 }
 
 // firstChainFault finds damage that pg_restore cannot see, because a dump without compression has no checksums.
-func firstChainFault(ctx context.Context, store *eventstore.Store) (*eventstore.ChainFault, error) {
+func firstChainFault(ctx context.Context, store *eventstore.Store) (*domain.ChainFault, error) {
 	start, err := store.ChainStart(ctx)
-	page := eventstore.ChainPage{End: start, More: true}
+	page := domain.ChainPage{End: start, More: true}
 	for err == nil && page.More {
 		if page, err = store.VerifyChain(ctx, page.End, nil); len(page.Faults) > 0 {
 			return &page.Faults[0], err

@@ -9,7 +9,7 @@ import (
 
 	"leat/api"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // traceMiddleware extracts the trace context from a request's headers into its context.
@@ -30,7 +30,7 @@ type tracedSubscription struct {
 }
 
 // Next also makes a span for the messages.
-func (s tracedSubscription) Next(ctx context.Context, idle time.Duration) (eventstore.StreamBatch, error) {
+func (s tracedSubscription) Next(ctx context.Context, idle time.Duration) (domain.StreamBatch, error) {
 	began := time.Now()
 	batch, err := s.Subscription.Next(ctx, idle)
 	messages := make([]commands.Received, len(batch.Messages))
@@ -42,7 +42,7 @@ func (s tracedSubscription) Next(ctx context.Context, idle time.Duration) (event
 }
 
 // Commit also makes a span for the commit.
-func (s tracedSubscription) Commit(ctx context.Context, by eventstore.Lease, last eventstore.StreamPosition) error {
+func (s tracedSubscription) Commit(ctx context.Context, by domain.Lease, last domain.StreamPosition) error {
 	began := time.Now()
 	err := s.Subscription.Commit(ctx, by, last)
 	s.traces.Settle(ctx, "commit", s.stream, began, nil, err)

@@ -13,7 +13,7 @@ import (
 
 	"github.com/coder/websocket"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // IsUpgrade reports whether the client requests a WebSocket.
@@ -58,7 +58,7 @@ func (s *session) accept(w http.ResponseWriter, r *http.Request) error {
 // response.
 func checkHandshake(r *http.Request) error {
 	refuse := func(format string, args ...any) error {
-		return eventstore.NewError(eventstore.InvalidRequest, format, args...)
+		return domain.NewError(domain.InvalidRequest, format, args...)
 	}
 	key, err := base64.StdEncoding.DecodeString(strings.TrimSpace(r.Header.Get("Sec-WebSocket-Key")))
 	switch {

@@ -5,14 +5,14 @@ import (
 	"sync"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // offsetCommitter commits the offsets of a subscription. Commits for a lease that arrive during a running commit are
 // coalesced, since the last one covers the others.
 type offsetCommitter struct {
 	mu             sync.Mutex
-	pendingByLease map[eventstore.Lease][]eventstore.StreamPosition // queued commits by lease; an entry exists while its commit goroutine runs
+	pendingByLease map[domain.Lease][]domain.StreamPosition // queued commits by lease; an entry exists while its commit goroutine runs
 }
 
 // maxPendingCommits limits the queued offset commits per lease. Beyond the limit, a new commit replaces the last queued one if
@@ -20,7 +20,7 @@ type offsetCommitter struct {
 const maxPendingCommits = 1000
 
 // add queues an offset commit. It never blocks, because the goroutine that reads frames must also read pongs.
-func (c *offsetCommitter) add(ctx context.Context, s *session, to api.Subscription, by eventstore.Lease, p eventstore.StreamPosition) error {
+func (c *offsetCommitter) add(ctx context.Context, s *session, to api.Subscription, by domain.Lease, p domain.StreamPosition) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	waiting, working := c.pendingByLease[by]
@@ -29,10 +29,10 @@ func (c *offsetCommitter) add(ctx context.Context, s *session, to api.Subscripti
 	} else if supersedesCommit(p, waiting[n-1]) {
 		waiting[n-1] = p
 	} else {
-		return eventstore.NewError(eventstore.InvalidRequest, "%d commits wait already, and this one does not include the last of them.", n)
+		return domain.NewError(domain.InvalidRequest, "%d commits wait already, and this one does not include the last of them.", n)
 	}
 	if c.pendingByLease == nil {
-		c.pendingByLease = map[eventstore.Lease][]eventstore.StreamPosition{}
+		c.pendingByLease = map[domain.Lease][]domain.StreamPosition{}
 	}
 	c.pendingByLease[by] = waiting
 	if !working {
@@ -42,12 +42,12 @@ func (c *offsetCommitter) add(ctx context.Context, s *session, to api.Subscripti
 }
 
 // supersedesCommit reports whether a commit of p includes a commit of earlier.
-func supersedesCommit(p, earlier eventstore.StreamPosition) bool {
+func supersedesCommit(p, earlier domain.StreamPosition) bool {
 	return p.Epoch == earlier.Epoch && p.Offset >= earlier.Offset
 }
 
 // commitLoop executes a lease's queued offset commits until none are left.
-func (c *offsetCommitter) commitLoop(ctx context.Context, s *session, to api.Subscription, by eventstore.Lease) {
+func (c *offsetCommitter) commitLoop(ctx context.Context, s *session, to api.Subscription, by domain.Lease) {
 	for {
 		run := c.takePending(by)
 		if run == nil {
@@ -62,7 +62,7 @@ func (c *offsetCommitter) commitLoop(ctx context.Context, s *session, to api.Sub
 
 // takePending dequeues the longest prefix of a lease's queued commits in which each supersedes the previous one, so that they
 // can be coalesced.
-func (c *offsetCommitter) takePending(by eventstore.Lease) []eventstore.StreamPosition {
+func (c *offsetCommitter) takePending(by domain.Lease) []domain.StreamPosition {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	waiting := c.pendingByLease[by]
@@ -80,7 +80,7 @@ func (c *offsetCommitter) takePending(by eventstore.Lease) []eventstore.StreamPo
 
 // commitCoalesced coalesces a series of offset commits by committing only the last, which covers the others. If that is
 // rejected, it tries the others one by one, so that the valid ones still take effect.
-func commitCoalesced(ctx context.Context, s *session, to api.Subscription, by eventstore.Lease, run []eventstore.StreamPosition) error {
+func commitCoalesced(ctx context.Context, s *session, to api.Subscription, by domain.Lease, run []domain.StreamPosition) error {
 	last := run[len(run)-1]
 	err := to.Commit(ctx, by, last)
 	if err == nil {
@@ -90,7 +90,7 @@ func commitCoalesced(ctx context.Context, s *session, to api.Subscription, by ev
 		return context.Cause(ctx)
 	}
 	for _, p := range run[:len(run)-1] {
-		if err := commitCoalesced(ctx, s, to, by, []eventstore.StreamPosition{p}); err != nil {
+		if err := commitCoalesced(ctx, s, to, by, []domain.StreamPosition{p}); err != nil {
 			return err
 		}
 	}

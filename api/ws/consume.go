@@ -11,7 +11,7 @@ import (
 	"leat/api"
 	"leat/api/internal/wire"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -121,7 +121,7 @@ func (c *consumer) pingAndAwaitPong(s *session) {
 // errLeaseShortened makes a client reconnect after the queue's lease was shortened, because clients take their extension
 // interval from the first frame. A client that has sent no FlowFrame might not reconnect, so it keeps its old lease
 // unless the processing timeout forbids that.
-var errLeaseShortened = eventstore.NewError(eventstore.Busy, "The policy of the queue has shortened the lease; connect again.")
+var errLeaseShortened = domain.NewError(domain.Busy, "The policy of the queue has shortened the lease; connect again.")
 
 func (c *consumer) sendRevoked(ctx context.Context, s *session, r commands.Revocation) {
 	if !c.usesFlowControl.Load() {
@@ -136,7 +136,7 @@ func (c *consumer) sendRevoked(ctx context.Context, s *session, r commands.Revoc
 	}
 }
 
-func (h *consumeHandler) consumingFrame(c *consumer, log eventstore.LogID) api.ConsumingFrame {
+func (h *consumeHandler) consumingFrame(c *consumer, log domain.LogID) api.ConsumingFrame {
 	mode := spec.Standard
 	if c.FIFO() {
 		mode = spec.FIFO
@@ -192,7 +192,7 @@ const deliveryOverhead = 300
 func (h *consumeHandler) receive(ctx context.Context, s *session, kind string, data []byte) error {
 	c := h.consumer.Load()
 	if c == nil {
-		return eventstore.NewError(eventstore.InvalidRequest, "The frame came before the consumer began.")
+		return domain.NewError(domain.InvalidRequest, "The frame came before the consumer began.")
 	}
 	c.Heard()
 	switch kind {

@@ -21,6 +21,7 @@ import (
 	"leat/api/ws"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/projections"
@@ -130,7 +131,7 @@ func TestConsumersOfTwoBrokers(t *testing.T) {
 	other := b.consume("/q")
 	a.stop()
 	for _, p := range clients {
-		p.closed(api.CloseGoingAway, eventstore.ShuttingDown)
+		p.closed(api.CloseGoingAway, domain.ShuttingDown)
 	}
 	for _, d := range other.take(100) {
 		require.Equal(t, 1, d.Attempt)
@@ -147,12 +148,12 @@ func TestConsumerOutlastsLostViews(t *testing.T) {
 	_, err := f.pool.Exec(t.Context(), `select leat_core.lose_views()`)
 	require.NoError(t, err)
 	trouble := p.expect(api.FrameError)
-	require.Equal(t, eventstore.ViewsRebuilding, trouble.Problem.Code)
+	require.Equal(t, domain.ViewsRebuilding, trouble.Problem.Code)
 	require.Zero(t, trouble.Close)
 	f.publish("q", "x")
 	p.send(`{"type":"ack","id":9,"receipts":["1:1"]}`)
 	refused := p.expect(api.FrameError)
-	require.Equal(t, eventstore.ViewsRebuilding, refused.Problem.Code)
+	require.Equal(t, domain.ViewsRebuilding, refused.Problem.Code)
 	require.Equal(t, int64(9), *refused.ID)
 	_, err = f.pool.Exec(t.Context(), `select leat_core.rebuild_views()`)
 	require.NoError(t, err)
@@ -182,11 +183,11 @@ func TestConsumerOutlastsDatabase_System(t *testing.T) {
 	p := f.consume("/q")
 	server.Kill()
 	trouble := p.expect(api.FrameError)
-	require.Equal(t, eventstore.DatabaseUnavailable, trouble.Problem.Code)
+	require.Equal(t, domain.DatabaseUnavailable, trouble.Problem.Code)
 	require.Zero(t, trouble.Close)
 	p.send(`{"type":"ack","id":9,"receipts":["1:1"]}`)
 	refused := p.expect(api.FrameError)
-	require.Equal(t, eventstore.DatabaseUnavailable, refused.Problem.Code)
+	require.Equal(t, domain.DatabaseUnavailable, refused.Problem.Code)
 	require.Equal(t, int64(9), *refused.ID)
 	require.NoError(t, server.Restart(t.Context()))
 	require.Eventually(t, func() bool {

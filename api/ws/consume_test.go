@@ -12,7 +12,7 @@ import (
 	"leat/api"
 	"leat/api/ws"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -134,19 +134,19 @@ func TestBadConsumerFrames(t *testing.T) {
 	f := newFarm(t, dbtest.Borrow(t), ws.Config{})
 	f.declare("q", spec.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	f.publish("q", "x")
-	for text, code := range map[string]eventstore.Code{
-		`{`:                               eventstore.InvalidRequest,
-		`[]`:                              eventstore.InvalidRequest,
-		`7`:                               eventstore.InvalidRequest,
-		`{}`:                              eventstore.InvalidField,
-		`{"type":7}`:                      eventstore.InvalidField,
-		`{"type":"commit"}`:               eventstore.InvalidField,
-		`{"type":"ack","ids":1}`:          eventstore.UnknownField,
-		`{"type":"ack","receipts":"1:1"}`: eventstore.InvalidField,
-		`{"type":"ack","receipts":[1]}`:   eventstore.InvalidField,
-		`{"type":"ack","id":"x"}`:         eventstore.InvalidField,
-		`{"type":"nack","delay":5}`:       eventstore.InvalidField,
-		`{"type":"ack","receipts":["` + strings.Repeat("1", 1_100_000) + `"]}`: eventstore.PayloadTooLarge,
+	for text, code := range map[string]domain.Code{
+		`{`:                               domain.InvalidRequest,
+		`[]`:                              domain.InvalidRequest,
+		`7`:                               domain.InvalidRequest,
+		`{}`:                              domain.InvalidField,
+		`{"type":7}`:                      domain.InvalidField,
+		`{"type":"commit"}`:               domain.InvalidField,
+		`{"type":"ack","ids":1}`:          domain.UnknownField,
+		`{"type":"ack","receipts":"1:1"}`: domain.InvalidField,
+		`{"type":"ack","receipts":[1]}`:   domain.InvalidField,
+		`{"type":"ack","id":"x"}`:         domain.InvalidField,
+		`{"type":"nack","delay":5}`:       domain.InvalidField,
+		`{"type":"ack","receipts":["` + strings.Repeat("1", 1_100_000) + `"]}`: domain.PayloadTooLarge,
 	} {
 		p := f.consume("/q")
 		p.take(1)
@@ -168,14 +168,14 @@ func TestRefusedSettlements(t *testing.T) {
 	f.publish("other", "y")
 	p, other := f.consume("/q"), f.consume("/other")
 	got, foreign := p.take(1), other.take(1)
-	for text, code := range map[string]eventstore.Code{
-		`{"type":"ack","id":5,"receipts":[]}`:                            eventstore.BatchEmpty,
-		`{"type":"release","id":5}`:                                      eventstore.BatchEmpty,
-		`{"type":"ack","id":5,"receipts":["x"]}`:                         eventstore.ReceiptMalformed,
-		`{"type":"nack","id":5,"receipts":["1:1"],"action":"eat"}`:       eventstore.InvalidField,
-		`{"type":"nack","id":5,"receipts":["1:1"],"delay":"-5s"}`:        eventstore.InvalidField,
-		`{"type":"extend","id":5,"receipts":["1:1"],"lease":"0s"}`:       eventstore.InvalidField,
-		`{"type":"extend","id":5,"receipts":["1:1"],"lease":"1000000h"}`: eventstore.InvalidField,
+	for text, code := range map[string]domain.Code{
+		`{"type":"ack","id":5,"receipts":[]}`:                            domain.BatchEmpty,
+		`{"type":"release","id":5}`:                                      domain.BatchEmpty,
+		`{"type":"ack","id":5,"receipts":["x"]}`:                         domain.ReceiptMalformed,
+		`{"type":"nack","id":5,"receipts":["1:1"],"action":"eat"}`:       domain.InvalidField,
+		`{"type":"nack","id":5,"receipts":["1:1"],"delay":"-5s"}`:        domain.InvalidField,
+		`{"type":"extend","id":5,"receipts":["1:1"],"lease":"0s"}`:       domain.InvalidField,
+		`{"type":"extend","id":5,"receipts":["1:1"],"lease":"1000000h"}`: domain.InvalidField,
 	} {
 		p.send(text)
 		response := p.expect(api.FrameError)
@@ -187,11 +187,11 @@ func TestRefusedSettlements(t *testing.T) {
 	for _, kind := range []string{"ack", "nack", "extend", "release"} {
 		result := p.settle(kind, "", foreign...)
 		require.Zero(t, result.Settled)
-		require.Equal(t, eventstore.ReceiptUnknown, result.Failed[0].Code)
+		require.Equal(t, domain.ReceiptUnknown, result.Failed[0].Code)
 		require.Contains(t, out.String(), "code=receipt_unknown")
 	}
 	require.Equal(t, 1, p.settle("ack", "", got...).Settled)
-	require.Equal(t, eventstore.AlreadySettled, p.settle("nack", "", got...).Failed[0].Code)
+	require.Equal(t, domain.AlreadySettled, p.settle("nack", "", got...).Failed[0].Code)
 	require.Equal(t, 1, other.settle("ack", "", foreign...).Settled)
 }
 
@@ -202,16 +202,16 @@ func TestConsumeRefusals(t *testing.T) {
 	f.declare("q", spec.Standard, commands.PolicyPatch{})
 	f.declare("gone", spec.Standard, commands.PolicyPatch{})
 	dial := func(path string) *client { return (&site{t: t, url: f.url}).dial(path) }
-	dial("/nope").closed(api.CloseNotFound, eventstore.ChannelNotFound)
-	dial("/q?prefetch=0").closed(api.CloseBadRequest, eventstore.InvalidField)
-	dial("/q?prefetch=65536").closed(api.CloseBadRequest, eventstore.InvalidField)
-	dial("/q?lease=1ns").closed(api.CloseBadRequest, eventstore.InvalidField)
+	dial("/nope").closed(api.CloseNotFound, domain.ChannelNotFound)
+	dial("/q?prefetch=0").closed(api.CloseBadRequest, domain.InvalidField)
+	dial("/q?prefetch=65536").closed(api.CloseBadRequest, domain.InvalidField)
+	dial("/q?lease=1ns").closed(api.CloseBadRequest, domain.InvalidField)
 
 	// Deleting a queue disconnects its consumer, even if the queue is declared again right away.
 	p := f.consume("/gone")
 	require.NoError(t, f.broker.DeleteChannel(t.Context(), "", "gone", true))
 	f.declare("gone", spec.Standard, commands.PolicyPatch{})
-	p.closed(api.CloseNotFound, eventstore.ChannelNotFound)
+	p.closed(api.CloseNotFound, domain.ChannelNotFound)
 	f.publish("gone", "x")
 	f.consume("/gone").take(1)
 }
@@ -229,7 +229,7 @@ func TestLateAckOverWebSocket(t *testing.T) {
 	second := p.take(1)
 	require.Equal(t, []string{"1", "2"}, payloads(append(first, second...)))
 	f.waitStates("delayed:1 in_flight:1")
-	require.Equal(t, eventstore.LeaseLost, p.settle("ack", "", first...).Failed[0].Code)
+	require.Equal(t, domain.LeaseLost, p.settle("ack", "", first...).Failed[0].Code)
 	f.waitStates("delayed:1 in_flight:1")
 }
 
@@ -258,7 +258,7 @@ func TestShorterLeaseOfTheQueue(t *testing.T) {
 	flowing.send(`{"type":"flow","paused":true}`)
 	_, err := f.broker.AlterChannel(t.Context(), "", "q", commands.PolicyPatch{Lease: new(time.Minute)})
 	require.NoError(t, err)
-	require.Equal(t, eventstore.Busy, flowing.expect(api.FrameError).Problem.Code)
+	require.Equal(t, domain.Busy, flowing.expect(api.FrameError).Problem.Code)
 	f.publish("q", "x")
 	got := plain.take(1)
 	require.Greater(t, time.Until(got[0].LeaseUntil), 50*time.Minute)

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // pinger periodically checks that the client still responds. It uses a timer, which needs less memory than a goroutine.
@@ -20,7 +20,7 @@ type pinger struct {
 	stopped bool
 }
 
-var errNoPong = eventstore.NewError(api.NoPong, "The client did not respond to a ping in time.")
+var errNoPong = domain.NewError(api.NoPong, "The client did not respond to a ping in time.")
 
 func (p *pinger) start(s *session) {
 	p.mu.Lock()

@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -22,15 +22,15 @@ const (
 // learn the same.
 type poisonSuspects struct {
 	mu                sync.RWMutex
-	current, previous map[eventstore.MessageID]bool // the value is true if the lost consumer was processing the message
+	current, previous map[domain.MessageID]bool // the value is true if the lost consumer was processing the message
 }
 
-func (s *poisonSuspects) add(receipts []eventstore.Receipt, handled bool) {
+func (s *poisonSuspects) add(receipts []domain.Receipt, handled bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range receipts {
 		if s.current == nil || len(s.current) >= maxSuspects {
-			s.current, s.previous = map[eventstore.MessageID]bool{}, s.current
+			s.current, s.previous = map[domain.MessageID]bool{}, s.current
 		}
 		s.current[r.Message] = handled || s.current[r.Message] || s.previous[r.Message]
 	}

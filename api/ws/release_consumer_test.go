@@ -10,7 +10,7 @@ import (
 	"leat/api"
 	"leat/api/ws"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 	"leat/queries"
@@ -100,7 +100,7 @@ func TestHungConsumers(t *testing.T) {
 		}, timeout, 200*time.Millisecond)
 		result := relieve(commands.RelieveRequest{Queue: "shared", Address: "a", Disconnect: true})
 		require.Equal(t, commands.RelieveResult{Connections: 1, Released: 2}, result)
-		p.closed(api.CloseDisconnected, eventstore.ConsumerDisconnected)
+		p.closed(api.CloseDisconnected, domain.ConsumerDisconnected)
 		require.False(t, api.CloseDisconnected.Reconnect())
 		require.Equal(t, 1, twin.take(2)[0].Attempt)
 	})

@@ -10,7 +10,7 @@ import (
 	"leat/api"
 	"leat/api/internal/budget"
 	"leat/api/internal/refusals"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Config configures a Server. Fields without a default are required. The caller must check
@@ -18,13 +18,13 @@ import (
 type Config struct {
 	Streams   api.Streams
 	Queues    Queues
-	LogID     eventstore.LogID // which the first frame names; default: none
-	Logger    *slog.Logger     // default: slog.Default()
-	Ping      time.Duration    // time between two pings; default: 20 s
-	Pong      time.Duration    // time limit for the response to a ping; default: 10 s
-	Stuck     time.Duration    // time limit for writing a frame; default: 60 s
-	Heartbeat time.Duration    // time without messages until the server sends a heartbeat; default: 15 s
-	Budget    *budget.Pool     // memory for frames being read; default: a private pool
+	LogID     domain.LogID  // which the first frame names; default: none
+	Logger    *slog.Logger  // default: slog.Default()
+	Ping      time.Duration // time between two pings; default: 20 s
+	Pong      time.Duration // time limit for the response to a ping; default: 10 s
+	Stuck     time.Duration // time limit for writing a frame; default: 60 s
+	Heartbeat time.Duration // time without messages until the server sends a heartbeat; default: 15 s
+	Budget    *budget.Pool  // memory for frames being read; default: a private pool
 }
 
 // Server serves WebSocket connections until Shutdown.
@@ -65,7 +65,7 @@ func New(config Config) *Server {
 	return s
 }
 
-var errShuttingDown = eventstore.NewError(eventstore.ShuttingDown, "The broker stops; connect again.")
+var errShuttingDown = domain.NewError(domain.ShuttingDown, "The broker stops; connect again.")
 
 // Shutdown closes all connections, and refuses new ones. It returns when the last
 // connection has ended. If ctx ends before, it interrupts the remaining connections.

@@ -22,7 +22,7 @@ import (
 	"leat/api/internal/budget"
 	"leat/api/internal/chunked"
 	"leat/api/internal/strict"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/eventstore/priority"
 	"leat/eventstore/readbudget"
@@ -222,7 +222,7 @@ func (s *session) sendMessages(ctx context.Context, frame []byte, n int) error {
 	return nil
 }
 
-var errTooSlow = eventstore.NewError(api.TooSlow, "The client did not take a frame in time.")
+var errTooSlow = domain.NewError(api.TooSlow, "The client did not take a frame in time.")
 
 // write writes a frame. It ends the session if the client does not take the frame in time.
 // Only one caller writes at a time.
@@ -289,7 +289,7 @@ func (s *session) readFrame(ctx context.Context) (kind string, frame []byte, err
 		return "", nil, fmt.Errorf("%w: %w", errConnectionGone, err)
 	}
 	if messageType != websocket.MessageText {
-		return "", nil, eventstore.NewError(eventstore.InvalidRequest, "Frames are text, not binary.")
+		return "", nil, domain.NewError(domain.InvalidRequest, "Frames are text, not binary.")
 	}
 	data, err := s.memoryAccount.ReadAll(io.LimitReader(reader, api.MaxClientFrame+1), -1)
 	if err == nil && len(data) > budget.Small/16 {
@@ -302,7 +302,7 @@ func (s *session) readFrame(ctx context.Context) (kind string, frame []byte, err
 		return "", nil, fmt.Errorf("%w: %w", errConnectionGone, err)
 	}
 	if len(data) > api.MaxClientFrame {
-		return "", nil, eventstore.NewError(eventstore.PayloadTooLarge, "A frame may have %d bytes.", api.MaxClientFrame)
+		return "", nil, domain.NewError(domain.PayloadTooLarge, "A frame may have %d bytes.", api.MaxClientFrame)
 	}
 	data = literal.Text(data)
 	kind, err = frameTypeOf(data)
@@ -312,7 +312,7 @@ func (s *session) readFrame(ctx context.Context) (kind string, frame []byte, err
 // frameTypeOf returns the type of a frame. It checks that the frame is a JSON object.
 func frameTypeOf(frame []byte) (string, error) {
 	if jsontext.Value(frame).Kind() != jsontext.KindBeginObject {
-		return "", eventstore.NewError(eventstore.InvalidRequest, "A frame is a JSON object.")
+		return "", domain.NewError(domain.InvalidRequest, "A frame is a JSON object.")
 	}
 	var head struct {
 		Type *string `json:"type"`
@@ -340,6 +340,6 @@ func unknownFrameTypeError(kind string, known ...string) error {
 	return invalidFieldError("type", "must be %s or %s, not %.40q", strings.Join(known[:last], ", "), known[last], kind)
 }
 
-func invalidFieldError(field, format string, args ...any) *eventstore.Error {
-	return &eventstore.Error{Code: eventstore.InvalidField, Field: field, Index: -1, Message: fmt.Sprintf(format, args...)}
+func invalidFieldError(field, format string, args ...any) *domain.Error {
+	return &domain.Error{Code: domain.InvalidField, Field: field, Index: -1, Message: fmt.Sprintf(format, args...)}
 }

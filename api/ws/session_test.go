@@ -20,7 +20,7 @@ import (
 
 	"leat/api"
 	"leat/api/ws"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // large is a payload. A few of them fill the buffers of a socket.
@@ -51,33 +51,33 @@ func TestBadFrames(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		frame string
-		code  eventstore.Code
+		code  domain.Code
 		field string
 	}{
-		{"empty", ``, eventstore.InvalidRequest, ""},
-		{"no JSON", `{"type":"ack"`, eventstore.InvalidRequest, ""},
-		{"two values", `{"type":"heartbeat"}{}`, eventstore.InvalidRequest, ""},
-		{"array", `[]`, eventstore.InvalidRequest, ""},
-		{"null", `null`, eventstore.InvalidRequest, ""},
-		{"number", `7`, eventstore.InvalidRequest, ""},
-		{"deep", strings.Repeat(`[`, 60000), eventstore.InvalidRequest, ""},
-		{"no type", `{"offset":1}`, eventstore.InvalidField, "type"},
-		{"type of other case", `{"Type":"ack","offset":1}`, eventstore.InvalidField, "type"},
-		{"type is a number", `{"type":1}`, eventstore.InvalidField, "type"},
-		{"type is null", `{"type":null}`, eventstore.InvalidField, "type"},
-		{"unknown type", `{"type":"nack","offset":1}`, eventstore.InvalidField, "type"},
-		{"unknown field", `{"type":"ack","offset":1,"extra":1}`, eventstore.UnknownField, "extra"},
-		{"field of another frame", `{"type":"ack","offset":1,"epoch":1}`, eventstore.UnknownField, "epoch"},
-		{"heartbeat with more", `{"type":"heartbeat","next":1}`, eventstore.UnknownField, "next"},
-		{"offset is text", `{"type":"commit","offset":"1"}`, eventstore.InvalidField, "offset"},
-		{"offset is no whole number", `{"type":"commit","offset":1.5}`, eventstore.InvalidField, "offset"},
-		{"offset is too large", `{"type":"commit","offset":9223372036854775808}`, eventstore.InvalidField, "offset"},
-		{"no offset", `{"type":"commit"}`, eventstore.InvalidField, "offset"},
-		{"negative offset", `{"type":"ack","offset":-1}`, eventstore.InvalidField, "offset"},
-		{"negative epoch", `{"type":"commit","offset":1,"epoch":-1}`, eventstore.InvalidField, "epoch"},
-		{"twice", `{"type":"ack","offset":1,"offset":2}`, eventstore.InvalidRequest, "offset"},
-		{"not UTF-8", "{\"type\":\"\xff\"}", eventstore.InvalidRequest, ""},
-		{"too large", `{"type":"heartbeat"` + strings.Repeat(" ", api.MaxClientFrame) + `}`, eventstore.PayloadTooLarge, ""},
+		{"empty", ``, domain.InvalidRequest, ""},
+		{"no JSON", `{"type":"ack"`, domain.InvalidRequest, ""},
+		{"two values", `{"type":"heartbeat"}{}`, domain.InvalidRequest, ""},
+		{"array", `[]`, domain.InvalidRequest, ""},
+		{"null", `null`, domain.InvalidRequest, ""},
+		{"number", `7`, domain.InvalidRequest, ""},
+		{"deep", strings.Repeat(`[`, 60000), domain.InvalidRequest, ""},
+		{"no type", `{"offset":1}`, domain.InvalidField, "type"},
+		{"type of other case", `{"Type":"ack","offset":1}`, domain.InvalidField, "type"},
+		{"type is a number", `{"type":1}`, domain.InvalidField, "type"},
+		{"type is null", `{"type":null}`, domain.InvalidField, "type"},
+		{"unknown type", `{"type":"nack","offset":1}`, domain.InvalidField, "type"},
+		{"unknown field", `{"type":"ack","offset":1,"extra":1}`, domain.UnknownField, "extra"},
+		{"field of another frame", `{"type":"ack","offset":1,"epoch":1}`, domain.UnknownField, "epoch"},
+		{"heartbeat with more", `{"type":"heartbeat","next":1}`, domain.UnknownField, "next"},
+		{"offset is text", `{"type":"commit","offset":"1"}`, domain.InvalidField, "offset"},
+		{"offset is no whole number", `{"type":"commit","offset":1.5}`, domain.InvalidField, "offset"},
+		{"offset is too large", `{"type":"commit","offset":9223372036854775808}`, domain.InvalidField, "offset"},
+		{"no offset", `{"type":"commit"}`, domain.InvalidField, "offset"},
+		{"negative offset", `{"type":"ack","offset":-1}`, domain.InvalidField, "offset"},
+		{"negative epoch", `{"type":"commit","offset":1,"epoch":-1}`, domain.InvalidField, "epoch"},
+		{"twice", `{"type":"ack","offset":1,"offset":2}`, domain.InvalidRequest, "offset"},
+		{"not UTF-8", "{\"type\":\"\xff\"}", domain.InvalidRequest, ""},
+		{"too large", `{"type":"heartbeat"` + strings.Repeat(" ", api.MaxClientFrame) + `}`, domain.PayloadTooLarge, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			client := s.in(t).dial("/s")
@@ -94,7 +94,7 @@ func TestBadFrames(t *testing.T) {
 	client := s.dial("/s")
 	client.expect(api.FrameSubscribed)
 	require.NoError(t, client.conn.Write(t.Context(), websocket.MessageBinary, []byte(`{"type":"heartbeat"}`)))
-	client.closed(api.CloseBadRequest, eventstore.InvalidRequest)
+	client.closed(api.CloseBadRequest, domain.InvalidRequest)
 
 	other.send(`{"type":"heartbeat"}`)
 	s.stream.Publish(`1`)
@@ -104,19 +104,19 @@ func TestBadFrames(t *testing.T) {
 // When a subscription ends, the client gets the reason, and the close code says whether to reconnect.
 func TestEndsAreTold(t *testing.T) {
 	t.Parallel()
-	for code, want := range map[eventstore.Code]api.CloseCode{
-		eventstore.ChannelNotFound: api.CloseNotFound, eventstore.EpochChanged: api.CloseEpochChanged,
-		eventstore.OffsetGone: api.CloseOffsetGone, eventstore.PointNotFound: api.ClosePointDeleted,
-		eventstore.PointTaken: api.ClosePointTaken, eventstore.ShuttingDown: api.CloseGoingAway,
-		eventstore.DatabaseUnavailable: api.CloseNotReady,
+	for code, want := range map[domain.Code]api.CloseCode{
+		domain.ChannelNotFound: api.CloseNotFound, domain.EpochChanged: api.CloseEpochChanged,
+		domain.OffsetGone: api.CloseOffsetGone, domain.PointNotFound: api.ClosePointDeleted,
+		domain.PointTaken: api.ClosePointTaken, domain.ShuttingDown: api.CloseGoingAway,
+		domain.DatabaseUnavailable: api.CloseNotReady,
 	} {
 		t.Run(string(code), func(t *testing.T) {
 			t.Parallel()
 			s := setup(t, ws.Config{})
 			c := s.dial("/s")
 			c.expect(api.FrameSubscribed)
-			e := eventstore.NewError(code, "It is over.")
-			e.Resume = &eventstore.StreamPosition{Epoch: 8, Offset: 3}
+			e := domain.NewError(code, "It is over.")
+			e.Resume = &domain.StreamPosition{Epoch: 8, Offset: 3}
 			s.stream.End(e)
 			require.Equal(t, &api.StreamPosition{Epoch: 8, Offset: 3}, c.closed(want, code).Problem.Resume)
 			summary := s.over(1)
@@ -130,7 +130,7 @@ func TestEndsAreTold(t *testing.T) {
 		c := s.dial("/s")
 		c.expect(api.FrameSubscribed)
 		s.stream.End(errors.New("a deadline of ours"))
-		require.NotContains(t, c.closed(api.CloseInternal, eventstore.Internal).Problem.Detail, "deadline")
+		require.NotContains(t, c.closed(api.CloseInternal, domain.Internal).Problem.Detail, "deadline")
 	})
 }
 
@@ -142,7 +142,7 @@ func TestTakeover(t *testing.T) {
 	older.expect(api.FrameSubscribed)
 	newer := s.dial("/s?point=p")
 	require.True(t, newer.expect(api.FrameSubscribed).Resumed)
-	older.closed(api.ClosePointTaken, eventstore.PointTaken)
+	older.closed(api.ClosePointTaken, domain.PointTaken)
 }
 
 // An invalid handshake gets a normal HTTP response.
@@ -289,7 +289,7 @@ func TestSubscriberThatReadsSlowly_Long(t *testing.T) {
 	for n := 0; n < 60; {
 		<-time.After(400 * time.Millisecond)
 		for _, m := range slow.expect(api.FrameMessages).Messages {
-			require.Equal(t, eventstore.Offset(n), m.Offset)
+			require.Equal(t, domain.Offset(n), m.Offset)
 			n++
 		}
 	}
@@ -353,11 +353,11 @@ func TestShutdown(t *testing.T) {
 	defer cancel()
 	began, stopped := time.Now(), make(chan error, 1)
 	go func() { stopped <- s.server.Shutdown(ctx) }()
-	responding.closed(api.CloseGoingAway, eventstore.ShuttingDown)
+	responding.closed(api.CloseGoingAway, domain.ShuttingDown)
 	cancel()
 	require.ErrorIs(t, <-stopped, context.Canceled)
 	require.Less(t, time.Since(began), timeout/2)
-	s.dial("/s").closed(api.CloseGoingAway, eventstore.ShuttingDown)
+	s.dial("/s").closed(api.CloseGoingAway, domain.ShuttingDown)
 }
 
 // If a client connects while the server is stopping, it gets the reason. The stop waits for
@@ -388,7 +388,7 @@ func TestConnectAtShutdown(t *testing.T) {
 // panicking is an api.Streams that panics.
 type panicking struct{ api.Streams }
 
-func (panicking) Subscribe(context.Context, eventstore.SubscribeRequest) (api.Subscription, error) {
+func (panicking) Subscribe(context.Context, domain.SubscribeRequest) (api.Subscription, error) {
 	panic("a fault")
 }
 
@@ -397,13 +397,13 @@ func TestPanic(t *testing.T) {
 	t.Parallel()
 	server := ws.New(ws.Config{Streams: panicking{}, Logger: slog.New(slog.DiscardHandler)})
 	serving := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		assert.NoError(t, server.Subscribe(context.Background(), w, r, eventstore.SubscribeRequest{}, func(ws.Summary) {}))
+		assert.NoError(t, server.Subscribe(context.Background(), w, r, domain.SubscribeRequest{}, func(ws.Summary) {}))
 	}))
 	t.Cleanup(func() {
 		require.NoError(t, server.Shutdown(context.Background()))
 		serving.Close()
 	})
 	s := site{t: t, url: serving.URL}
-	p := s.dial("/").closed(api.CloseInternal, eventstore.Internal).Problem
+	p := s.dial("/").closed(api.CloseInternal, domain.Internal).Problem
 	require.NotContains(t, p.Detail, "fault")
 }

@@ -9,6 +9,7 @@ import (
 	"leat/api/internal/wire"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // settlement is a settlement that a frame requests.
@@ -48,7 +49,7 @@ func (q *settler) add(ctx context.Context, s *session, one settlement) error {
 		return context.Cause(ctx)
 	}
 	if q.pendingReceipts+len(one.receipts)+len(q.pending) > maxPendingReceipts {
-		return eventstore.NewError(eventstore.Busy, "%d settlements wait for the database.", len(q.pending))
+		return domain.NewError(domain.Busy, "%d settlements wait for the database.", len(q.pending))
 	}
 	q.pending = append(q.pending, one)
 	q.pendingReceipts += len(one.receipts)
@@ -158,7 +159,7 @@ func sendSettleOutcome(ctx context.Context, s *session, id int64, o *settleOutco
 			LeaseUntil: r.LeaseUntil, Position: r.Position,
 		})
 	}
-	if _, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(o.err)); !ok {
+	if _, ok := errors.AsType[*domain.Error](eventstore.FromPg(o.err)); !ok {
 		return o.err
 	}
 	return s.send(ctx, api.ErrorFrame{Type: api.FrameError, Problem: s.logAndBuildProblem(o.err), ID: &id})

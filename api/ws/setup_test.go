@@ -22,6 +22,7 @@ import (
 	"leat/api/ws"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/replication"
@@ -83,19 +84,19 @@ func (s *site) in(t testing.TB) *site {
 // serve reads the few parameters that the tests need.
 func (s *site) serve(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
-	request := eventstore.SubscribeRequest{
+	request := domain.SubscribeRequest{
 		Stream: strings.TrimPrefix(r.URL.Path, "/"),
 		Point:  query.Get("point"),
-		Start:  eventstore.Start{Kind: eventstore.StartEarliest},
+		Start:  domain.Start{Kind: domain.StartEarliest},
 	}
 	request.Window, _ = strconv.Atoi(query.Get("window"))
 	if query.Has("from") {
 		n, _ := strconv.Atoi(query.Get("from"))
-		request.Start = eventstore.Start{Kind: eventstore.StartOffset, Offset: eventstore.Offset(n)}
+		request.Start = domain.Start{Kind: domain.StartOffset, Offset: domain.Offset(n)}
 	}
 	if query.Has("epoch") {
 		n, _ := strconv.Atoi(query.Get("epoch"))
-		request.Start.Epoch = eventstore.Position(n)
+		request.Start.Epoch = domain.Position(n)
 	}
 	w.Header().Set("X-Request-Id", "the-id")
 	done := func(summary ws.Summary) {
@@ -105,7 +106,7 @@ func (s *site) serve(w http.ResponseWriter, r *http.Request) {
 	}
 	var err error
 	if query.Has("bad") {
-		bad := &eventstore.Error{Code: eventstore.InvalidField, Field: "bad", Message: "is bad", Index: -1}
+		bad := &domain.Error{Code: domain.InvalidField, Field: "bad", Message: "is bad", Index: -1}
 		err = s.server.Refuse(context.Background(), w, r, bad, done)
 	} else {
 		err = s.server.Subscribe(context.Background(), w, r, request, done)
@@ -144,8 +145,8 @@ type frame struct {
 	Resumed  bool
 	Point    string
 	Member   string
-	Leases   []eventstore.Lease
-	Lease    eventstore.Lease
+	Leases   []domain.Lease
+	Lease    domain.Lease
 	Messages []api.StreamMessage
 	Problem  *api.Problem
 	Close    api.CloseCode
@@ -194,7 +195,7 @@ func (c *client) send(text string) {
 }
 
 // closed reads the error frame, if the close code has one, and then the close code.
-func (c *client) closed(code api.CloseCode, reason eventstore.Code) (last frame) {
+func (c *client) closed(code api.CloseCode, reason domain.Code) (last frame) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()

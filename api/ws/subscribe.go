@@ -9,6 +9,7 @@ import (
 	"leat/api"
 	"leat/api/internal/wire"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 )
 
@@ -16,14 +17,14 @@ import (
 // If Subscribe returns an error, the caller must send it to the client, and done is not called. Cancelling the life
 // context closes the connection, with the cancellation cause as the reason.
 func (s *Server) Subscribe(
-	life context.Context, w http.ResponseWriter, r *http.Request, request eventstore.SubscribeRequest, done func(Summary),
+	life context.Context, w http.ResponseWriter, r *http.Request, request domain.SubscribeRequest, done func(Summary),
 ) error {
 	return s.serve(life, w, r, &subscribeHandler{streams: s.config.Streams, request: request}, done)
 }
 
 type subscribeHandler struct {
 	streams         api.Streams
-	request         eventstore.SubscribeRequest
+	request         domain.SubscribeRequest
 	active          atomic.Pointer[activeSubscription] // nil until the session sends the subscribed frame
 	committer       offsetCommitter
 	activeHandovers atomic.Int32 // number of partition handovers in progress
@@ -32,7 +33,7 @@ type subscribeHandler struct {
 // activeSubscription is a started subscription, with the epoch that its offsets belong to.
 type activeSubscription struct {
 	api.Subscription
-	epoch eventstore.Position
+	epoch domain.Position
 }
 
 func (h *subscribeHandler) run(ctx context.Context, s *session) error {
@@ -60,7 +61,7 @@ func (h *subscribeHandler) run(ctx context.Context, s *session) error {
 }
 
 // sendBatch sends a batch of the subscription.
-func sendBatch(ctx context.Context, s *session, batch *eventstore.StreamBatch) error {
+func sendBatch(ctx context.Context, s *session, batch *domain.StreamBatch) error {
 	if batch.Assigned {
 		if err := s.send(ctx, api.AssignedFrameOf(batch.Held)); err != nil {
 			return err
@@ -90,7 +91,7 @@ func sendBatch(ctx context.Context, s *session, batch *eventstore.StreamBatch) e
 const maxFrameBytes = 256 << 10
 
 // messagesPerFrame returns how many messages fit into one frame.
-func messagesPerFrame(messages []*eventstore.StreamMessage) int {
+func messagesPerFrame(messages []*domain.StreamMessage) int {
 	size := 0
 	for i, m := range messages {
 		size += len(m.Encoded(api.EncodeStreamMessage))
@@ -101,7 +102,7 @@ func messagesPerFrame(messages []*eventstore.StreamMessage) int {
 	return len(messages)
 }
 
-func sendFrame(ctx context.Context, s *session, messages []*eventstore.StreamMessage, leases []eventstore.Lease, next eventstore.Offset) error {
+func sendFrame(ctx context.Context, s *session, messages []*domain.StreamMessage, leases []domain.Lease, next domain.Offset) error {
 	buffer := wire.TakeBuffer()
 	defer wire.GiveBuffer(buffer)
 	*buffer = api.AppendMessagesFrame(*buffer, messages, leases, next)
@@ -116,9 +117,9 @@ func (h *subscribeHandler) receive(ctx context.Context, s *session, kind string,
 		}{})
 	case api.FrameAck:
 		var ack struct {
-			Type   string             `json:"type"`
-			Lease  eventstore.Lease   `json:"lease"`
-			Offset *eventstore.Offset `json:"offset"`
+			Type   string         `json:"type"`
+			Lease  domain.Lease   `json:"lease"`
+			Offset *domain.Offset `json:"offset"`
 		}
 		if err := decode(frame, &ack); err != nil {
 			return err
@@ -130,10 +131,10 @@ func (h *subscribeHandler) receive(ctx context.Context, s *session, kind string,
 		return h.ack(ctx, s, ack.Lease, offset)
 	case api.FrameCommit:
 		var commit struct {
-			Type   string               `json:"type"`
-			Lease  eventstore.Lease     `json:"lease"`
-			Offset *eventstore.Offset   `json:"offset"`
-			Epoch  *eventstore.Position `json:"epoch"`
+			Type   string           `json:"type"`
+			Lease  domain.Lease     `json:"lease"`
+			Offset *domain.Offset   `json:"offset"`
+			Epoch  *domain.Position `json:"epoch"`
 		}
 		if err := decode(frame, &commit); err != nil {
 			return err
@@ -152,7 +153,7 @@ func (h *subscribeHandler) receive(ctx context.Context, s *session, kind string,
 	}
 }
 
-var errNotSubscribedYet = eventstore.NewError(eventstore.InvalidRequest, "The frame came before the subscription began.")
+var errNotSubscribedYet = domain.NewError(domain.InvalidRequest, "The frame came before the subscription began.")
 
 func (h *subscribeHandler) startAutoCommit(frame []byte) error {
 	if err := decode(frame, &api.AutoCommitFrame{}); err != nil {
@@ -164,13 +165,13 @@ func (h *subscribeHandler) startAutoCommit(frame []byte) error {
 	}
 	begin := subscription.Subscribed().AutoCommit
 	if begin == nil {
-		return eventstore.NewError(eventstore.InvalidRequest, "The subscription has no replication point to commit to.")
+		return domain.NewError(domain.InvalidRequest, "The subscription has no replication point to commit to.")
 	}
 	begin()
 	return nil
 }
 
-func (h *subscribeHandler) ack(ctx context.Context, s *session, by eventstore.Lease, offset eventstore.Offset) error {
+func (h *subscribeHandler) ack(ctx context.Context, s *session, by domain.Lease, offset domain.Offset) error {
 	subscription := h.active.Load()
 	if subscription == nil {
 		return errNotSubscribedYet
@@ -181,12 +182,12 @@ func (h *subscribeHandler) ack(ctx context.Context, s *session, by eventstore.Le
 	return nil
 }
 
-func (h *subscribeHandler) commit(ctx context.Context, s *session, by eventstore.Lease, offset eventstore.Offset, epoch *eventstore.Position) error {
+func (h *subscribeHandler) commit(ctx context.Context, s *session, by domain.Lease, offset domain.Offset, epoch *domain.Position) error {
 	subscription := h.active.Load()
 	if subscription == nil {
 		return errNotSubscribedYet
 	}
-	last := eventstore.StreamPosition{Epoch: subscription.epoch, Offset: offset}
+	last := domain.StreamPosition{Epoch: subscription.epoch, Offset: offset}
 	if epoch != nil {
 		last.Epoch = *epoch
 	}
@@ -197,7 +198,7 @@ func (h *subscribeHandler) commit(ctx context.Context, s *session, by eventstore
 }
 
 // requireOffset checks the offset in a frame.
-func requireOffset(given *eventstore.Offset) (eventstore.Offset, error) {
+func requireOffset(given *domain.Offset) (domain.Offset, error) {
 	switch {
 	case given == nil:
 		return 0, invalidFieldError("offset", "is missing")
@@ -209,8 +210,8 @@ func requireOffset(given *eventstore.Offset) (eventstore.Offset, error) {
 
 // sendOffsetRejection tells the client that an ack or commit was rejected, and keeps the connection open. Any other kind of error
 // closes it.
-func sendOffsetRejection(ctx context.Context, s *session, by eventstore.Lease, offset eventstore.Offset, err error) error {
-	if _, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err)); !ok {
+func sendOffsetRejection(ctx context.Context, s *session, by domain.Lease, offset domain.Offset, err error) error {
+	if _, ok := errors.AsType[*domain.Error](eventstore.FromPg(err)); !ok {
 		return err
 	}
 	return s.send(ctx, api.ErrorFrame{Type: api.FrameError, Problem: s.logAndBuildProblem(err), Lease: by, Offset: &offset})
@@ -234,12 +235,12 @@ func (h *subscribeHandler) handOver(ctx context.Context, s *session, frame []byt
 	switch {
 	case handOver == nil:
 		return nil // this subscription does not use handovers
-	case f.Lease == eventstore.Lease{}:
+	case f.Lease == domain.Lease{}:
 		return invalidFieldError("lease", "is missing")
 	case f.Offset != nil && *f.Offset < 0:
 		return invalidFieldError("offset", "must not be negative")
 	case h.activeHandovers.Add(1) > maxHandovers:
-		return eventstore.NewError(eventstore.Busy, "%d handovers wait for the database.", maxHandovers)
+		return domain.NewError(domain.Busy, "%d handovers wait for the database.", maxHandovers)
 	}
 	s.goroutines.Go(func() {
 		defer h.activeHandovers.Add(-1)

@@ -12,7 +12,7 @@ import (
 
 	"leat/api"
 	"leat/api/ws"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestSubscribe(t *testing.T) {
@@ -47,12 +47,12 @@ func TestRefusals(t *testing.T) {
 	s := setup(t, ws.Config{})
 	for path, want := range map[string]struct {
 		close api.CloseCode
-		code  eventstore.Code
+		code  domain.Code
 	}{
-		"/none":           {api.CloseNotFound, eventstore.ChannelNotFound},
-		"/s?from=1":       {api.CloseOffsetAhead, eventstore.OffsetAhead},
-		"/s?epoch=6":      {api.CloseEpochChanged, eventstore.EpochChanged},
-		"/s?bad=anything": {api.CloseBadRequest, eventstore.InvalidField},
+		"/none":           {api.CloseNotFound, domain.ChannelNotFound},
+		"/s?from=1":       {api.CloseOffsetAhead, domain.OffsetAhead},
+		"/s?epoch=6":      {api.CloseEpochChanged, domain.EpochChanged},
+		"/s?bad=anything": {api.CloseBadRequest, domain.InvalidField},
 	} {
 		p := s.dial(path).closed(want.close, want.code).Problem
 		require.NotNil(t, p, path)
@@ -76,12 +76,12 @@ func TestCommits(t *testing.T) {
 	for _, bad := range []struct {
 		frame  string
 		offset int64
-		code   eventstore.Code
+		code   domain.Code
 	}{
-		{`{"type":"commit","offset":1}`, 1, eventstore.CommitBehind},
-		{`{"type":"commit","offset":5}`, 5, eventstore.OffsetAhead},
-		{`{"type":"commit","offset":3,"epoch":6}`, 3, eventstore.EpochChanged},
-		{`{"type":"ack","offset":5}`, 5, eventstore.OffsetAhead},
+		{`{"type":"commit","offset":1}`, 1, domain.CommitBehind},
+		{`{"type":"commit","offset":5}`, 5, domain.OffsetAhead},
+		{`{"type":"commit","offset":3,"epoch":6}`, 3, domain.EpochChanged},
+		{`{"type":"ack","offset":5}`, 5, domain.OffsetAhead},
 	} {
 		c.send(bad.frame)
 		f := c.expect(api.FrameError)
@@ -92,7 +92,7 @@ func TestCommits(t *testing.T) {
 	}
 	c.send(`{"type":"commit","offset":2}`)
 	require.Equal(t, int64(2), *c.expect(api.FrameCommitted).Offset, "the same again is fine")
-	require.Equal(t, eventstore.Offset(3), s.stream.Committed("p"))
+	require.Equal(t, domain.Offset(3), s.stream.Committed("p"))
 
 	// One invalid commit does not affect the others.
 	for _, offset := range []string{"3", "99", "4", "0", "98"} {
@@ -108,7 +108,7 @@ func TestCommits(t *testing.T) {
 
 	s.stream.FailCommits(errors.New("the disk is full"))
 	c.send(`{"type":"commit","offset":4}`)
-	c.closed(api.CloseInternal, eventstore.Internal)
+	c.closed(api.CloseInternal, domain.Internal)
 }
 
 // Thousands of fast commits get fewer responses, but the last one always gets its response.
@@ -145,10 +145,10 @@ func TestWindow(t *testing.T) {
 	f := c.expect(api.FrameHeartbeat)
 	require.Equal(t, []int64{2, 5}, []int64{f.Next, f.End})
 	c.send(`{"type":"ack","offset":0}`)
-	require.Equal(t, eventstore.Offset(2), c.messages(1)[0].Offset)
+	require.Equal(t, domain.Offset(2), c.messages(1)[0].Offset)
 	c.send(`{"type":"ack","offset":99}`)
 	f = c.expect(api.FrameError)
-	require.Equal(t, eventstore.OffsetAhead, f.Problem.Code)
+	require.Equal(t, domain.OffsetAhead, f.Problem.Code)
 	require.Equal(t, int64(99), *f.Offset)
 	require.Zero(t, f.Close, "the connection goes on")
 	c.send(`{"type":"ack","offset":2}`)
@@ -161,11 +161,11 @@ func TestAssigned(t *testing.T) {
 	s := setup(t, ws.Config{})
 	c := s.dial("/s")
 	c.expect(api.FrameSubscribed)
-	leases := []eventstore.Lease{{Partition: 1, Generation: 17}, {Partition: 3, Generation: 18}}
+	leases := []domain.Lease{{Partition: 1, Generation: 17}, {Partition: 3, Generation: 18}}
 	s.stream.Assign(leases...)
 	require.Equal(t, leases, c.expect(api.FrameAssigned).Leases)
 	s.stream.Assign()
-	require.Equal(t, []eventstore.Lease{}, c.expect(api.FrameAssigned).Leases)
+	require.Equal(t, []domain.Lease{}, c.expect(api.FrameAssigned).Leases)
 }
 
 // Small messages share frames of a limited size. A large message gets its own frame.
@@ -182,7 +182,7 @@ func TestFrames(t *testing.T) {
 	frames, n := 0, 0
 	for n < 1000 {
 		f := c.expect(api.FrameMessages)
-		require.Equal(t, eventstore.Offset(n), f.Messages[0].Offset)
+		require.Equal(t, domain.Offset(n), f.Messages[0].Offset)
 		frames++
 		n += len(f.Messages)
 		require.Equal(t, int64(n), f.Next)

@@ -12,7 +12,7 @@ import (
 
 	"leat/api"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -32,18 +32,18 @@ type inProgressDeliveries struct {
 }
 
 type startedDelivery struct {
-	receipt   eventstore.Receipt
+	receipt   domain.Receipt
 	startedAt time.Time
 }
 
 // handlingTimeFunc returns a function that says how long a handler has had a message. It is nil if the client does not report that.
-func (w *inProgressDeliveries) handlingTimeFunc() func(eventstore.Receipt) time.Duration {
+func (w *inProgressDeliveries) handlingTimeFunc() func(domain.Receipt) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.byReceipt == nil {
 		return nil
 	}
-	return func(r eventstore.Receipt) time.Duration {
+	return func(r domain.Receipt) time.Duration {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if one, ok := w.byReceipt[r.String()]; ok {
@@ -59,10 +59,10 @@ func (c *consumer) working(data []byte) error {
 	if err := decode(data, &f); err != nil {
 		return err
 	}
-	started := make([]eventstore.Receipt, len(f.Started))
+	started := make([]domain.Receipt, len(f.Started))
 	for i, text := range f.Started {
 		var err error
-		if started[i], err = eventstore.ParseReceipt(text); err != nil {
+		if started[i], err = domain.ParseReceipt(text); err != nil {
 			return err
 		}
 	}
@@ -72,7 +72,7 @@ func (c *consumer) working(data []byte) error {
 }
 
 // start adds messages, whose receipts it gets both as text and parsed.
-func (w *inProgressDeliveries) start(texts []string, receipts []eventstore.Receipt) error {
+func (w *inProgressDeliveries) start(texts []string, receipts []domain.Receipt) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.byReceipt == nil {
@@ -112,7 +112,7 @@ func (c *consumer) abandonInProgress(ctx context.Context, s *session, cause erro
 	if gone && busy != nil && websocket.CloseStatus(cause) == -1 {
 		s.server.poisonSuspects.add(c.Outstanding(), false)
 	}
-	var handled []eventstore.Receipt
+	var handled []domain.Receipt
 	for _, one := range busy {
 		c.Free(one.receipt) // stop tracking the message, so that Close does not release its lease
 		handled = append(handled, one.receipt)

@@ -11,7 +11,7 @@ import (
 	"leat/api"
 	"leat/api/ws"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/migrations/dbtest"
 )
@@ -61,7 +61,7 @@ func TestShutdownSparesHandlers(t *testing.T) {
 	p.work(running, nil)
 	other := b.consume("/q")
 	a.stop()
-	p.closed(api.CloseGoingAway, eventstore.ShuttingDown)
+	p.closed(api.CloseGoingAway, domain.ShuttingDown)
 	require.Equal(t, []string{"prefetched"}, payloads(other.take(1)))
 	require.Equal(t, 1, other.settle("ack", "", running...).Settled)
 }

@@ -9,7 +9,7 @@ import (
 
 	"leat/api"
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -48,13 +48,13 @@ func TestG2KillEverything(t *testing.T) {
 	require.Equal(t, dead.MessageID, letters[0].MessageID)
 	require.Equal(t, "no such customer", letters[0].Detail)
 	require.Equal(t, "acked", clitest.Value[api.StoredMessage](broker, "message", acked.MessageID.String()).State)
-	attempts := map[eventstore.MessageID]int{}
+	attempts := map[domain.MessageID]int{}
 	for range 2 {
 		came := broker.Take("orders")
 		attempts[came.MessageID] = came.Attempt
 		broker.Leat("ack", "orders", came.Receipt)
 	}
-	require.Equal(t, map[eventstore.MessageID]int{flying.MessageID: 2, flying.MessageID + 1: 1}, attempts)
+	require.Equal(t, map[domain.MessageID]int{flying.MessageID: 2, flying.MessageID + 1: 1}, attempts)
 	broker.Exits(exitNothing, "", "poll", "orders")
 	broker.Exits(exitRefused, "", "ack", "orders", flying.Receipt)
 	broker.Leat("verify")

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"leat/commands/internal/check"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -24,7 +24,7 @@ func (o Operation) String() string { return [...]string{"configure", "write", "r
 
 // VHost is a virtual host with its patterns compiled. The zero value is an undeclared one.
 type VHost struct {
-	Revision         eventstore.Position
+	Revision         domain.Position
 	defaultQueueType string
 	permissions      map[string][3]Pattern // by user and Operation
 	policies         []policy              // sorted by descending priority

@@ -6,20 +6,20 @@ import (
 	"errors"
 	"fmt"
 
-	"leat/eventstore"
 	"leat/eventstore/archive/internal/erase"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/domain"
 )
 
 // Manifest lists the files of an archive, in the order of the log.
 type Manifest struct {
-	Format  string                 `json:"format"`
-	Files   []File                 `json:"files"`
-	Erased  eventstore.Position    `json:"erased"`            // all erasures up to this position have been applied to all files
-	Erasing []eventstore.MessageID `json:"erasing,omitempty"` // the messages of an unfinished erasure in a closed archive
+	Format  string             `json:"format"`
+	Files   []File             `json:"files"`
+	Erased  domain.Position    `json:"erased"`            // all erasures up to this position have been applied to all files
+	Erasing []domain.MessageID `json:"erasing,omitempty"` // the messages of an unfinished erasure in a closed archive
 }
 
 // File is a range of the log in a file. It has the fields of the manifest's entry, without the internal methods.
@@ -36,7 +36,7 @@ func manifestOf(m *layout.Manifest) Manifest {
 // Write seals the log, and archives everything up to the last seal. It also erases the messages that
 // the log has erased, and copies missing files from the log again. The format "" stands for that of the last file. Write returns the manifest and the
 // number of new files. It calls progress after each file.
-func Write(ctx context.Context, from Source, dir string, format Format, progress func(done, end eventstore.Position)) (m Manifest, added int, err error) {
+func Write(ctx context.Context, from Source, dir string, format Format, progress func(done, end domain.Position)) (m Manifest, added int, err error) {
 	store, err := storage.At(ctx, dir)
 	if err != nil {
 		return m, 0, err
@@ -74,13 +74,13 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 
 // archiveLogLocked seals the log, archives its new events and applies its erasures to the files. It returns the number of files
 // added. The caller must hold the archive's lock.
-func archiveLogLocked(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format Format, progress func(done, end eventstore.Position)) (added int, err error) {
+func archiveLogLocked(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format Format, progress func(done, end domain.Position)) (added int, err error) {
 	return archiveLogWhile(ctx, m, from, dir, format, writer.Goal{}, progress)
 }
 
 // archiveLogWhile is archiveLogLocked, with the callbacks of a goal.
 func archiveLogWhile(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format Format, goal writer.Goal,
-	progress func(done, end eventstore.Position),
+	progress func(done, end domain.Position),
 ) (added int, err error) {
 	if format == "" {
 		format = m.LastFormat()
@@ -120,7 +120,7 @@ func archiveLogWhile(ctx context.Context, m *layout.Manifest, from Source, dir s
 
 // AddIndexes builds an index for each archive file whose index is missing, invalid or from an earlier release. It
 // returns the manifest and the number of files indexed, and calls progress after each file. It needs no broker.
-func AddIndexes(ctx context.Context, location string, progress func(done, end eventstore.Position)) (all Manifest, added int, err error) {
+func AddIndexes(ctx context.Context, location string, progress func(done, end domain.Position)) (all Manifest, added int, err error) {
 	err = (&ownerGuard{mustExist: true}).withLockedArchive(ctx, location, func(dir storage.Store, m *layout.Manifest) error {
 		var damage layout.DamageList
 		added, err = m.AddIndexes(ctx, dir, (*index.Keys).ListsKinds, &damage, progress)
@@ -158,7 +158,7 @@ func Repair(ctx context.Context, from Source, location string) (all Manifest, re
 		if err != nil {
 			return err
 		}
-		if repaired, err = m.AddIndexes(ctx, dir, (*index.Keys).Detailed, lost, func(_, _ eventstore.Position) {}); err != nil {
+		if repaired, err = m.AddIndexes(ctx, dir, (*index.Keys).Detailed, lost, func(_, _ domain.Position) {}); err != nil {
 			return err
 		}
 		for i, name := range names {
@@ -166,7 +166,7 @@ func Repair(ctx context.Context, from Source, location string) (all Manifest, re
 				repaired++
 			}
 		}
-		if _, err := archiveLogLocked(ctx, m, from, dir, "", func(_, _ eventstore.Position) {}); err != nil { // verification needs the new files' log.archived events
+		if _, err := archiveLogLocked(ctx, m, from, dir, "", func(_, _ domain.Position) {}); err != nil { // verification needs the new files' log.archived events
 			return err
 		}
 		return lost.Err()

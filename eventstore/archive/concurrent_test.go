@@ -10,33 +10,33 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
 // busyLog is a fake broker with a page for each event. It copies its second event only after the third.
 type busyLog struct {
 	log
-	sealed      eventstore.Position
+	sealed      domain.Position
 	thirdCopied chan struct{}
 	secondErr   error
 }
 
-func newBusyLog(sealed eventstore.Position, secondErr error) busyLog {
+func newBusyLog(sealed domain.Position, secondErr error) busyLog {
 	return busyLog{logOf(make([]wire.Event, 9)...), sealed, make(chan struct{}), secondErr}
 }
 
 func (busyLog) Concurrency() int { return 3 }
 
-func (l busyLog) Seal(context.Context) (eventstore.Position, error) { return l.sealed, nil }
+func (l busyLog) Seal(context.Context) (domain.Position, error) { return l.sealed, nil }
 
-func (l busyLog) Verify(_ context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
-	end := eventstore.ChainPoint{To: after.To + 1, Seal: after.To + 100, Digest: eventstore.Digest{byte(after.To + 1)}}
-	return eventstore.ChainPage{Seals: 1, Events: 1, Begin: after, End: end, More: int(end.To) < len(l.log)}, nil
+func (l busyLog) Verify(_ context.Context, after domain.ChainPoint) (domain.ChainPage, error) {
+	end := domain.ChainPoint{To: after.To + 1, Seal: after.To + 100, Digest: domain.Digest{byte(after.To + 1)}}
+	return domain.ChainPage{Seals: 1, Events: 1, Begin: after, End: end, More: int(end.To) < len(l.log)}, nil
 }
 
-func (l busyLog) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) (err error) {
+func (l busyLog) Copy(ctx context.Context, w io.Writer, from, to domain.Position, kept bool) (err error) {
 	switch from {
 	case 2:
 		select {
@@ -53,22 +53,22 @@ func (l busyLog) Copy(ctx context.Context, w io.Writer, from, to eventstore.Posi
 
 func TestFilesAreWrittenAtOnceAndRecordedInOrder(t *testing.T) {
 	t.Parallel()
-	l, dir, recorded := newBusyLog(5, nil), t.TempDir(), []eventstore.Position{}
-	_, added, err := archive.Write(t.Context(), l, dir, archive.NDJSON, func(done, _ eventstore.Position) {
+	l, dir, recorded := newBusyLog(5, nil), t.TempDir(), []domain.Position{}
+	_, added, err := archive.Write(t.Context(), l, dir, archive.NDJSON, func(done, _ domain.Position) {
 		lines, err := read(t, dir)
 		require.NoError(t, err)
 		equalLogs(t, l.log[:done], lines)
 		recorded = append(recorded, done)
 	})
 	require.NoError(t, err)
-	require.Equal(t, []eventstore.Position{1, 2, 3, 4, 5}, recorded, "the run ends at its seal, although the log goes on")
+	require.Equal(t, []domain.Position{1, 2, 3, 4, 5}, recorded, "the run ends at its seal, although the log goes on")
 	require.Equal(t, 5, added)
 }
 
 func TestAFailedFileLeavesNoLaterOnes(t *testing.T) {
 	t.Parallel()
 	l, dir := newBusyLog(9, io.ErrUnexpectedEOF), t.TempDir()
-	m, _, err := archive.Write(t.Context(), l, dir, archive.NDJSON, func(_, _ eventstore.Position) {})
+	m, _, err := archive.Write(t.Context(), l, dir, archive.NDJSON, func(_, _ domain.Position) {})
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 	require.Len(t, m.Files, 1)
 	names, err := filepath.Glob(filepath.Join(dir, "*events-*"))

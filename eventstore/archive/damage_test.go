@@ -13,6 +13,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -32,7 +33,7 @@ func toDamage(t *testing.T, format archive.Format) *damaged {
 	for i := range 300 {
 		e := message(fmt.Appendf(nil, `{"order":%d}`, i), wire.ContentJSON, fmt.Sprintf(`{"n":"%x"}`, sha256.Sum256([]byte{byte(i)})))
 		e.RoutingKey = new(fmt.Sprint("k.", i%7))
-		events = append(events, e, wire.Event{Kind: string(eventstore.MessageAcked), Messages: []eventstore.MessageID{eventstore.MessageID(i + 1)}})
+		events = append(events, e, wire.Event{Kind: string(eventstore.MessageAcked), Messages: []domain.MessageID{domain.MessageID(i + 1)}})
 	}
 	d := &damaged{t: t, dir: t.TempDir(), lines: logOf(events...)}
 	m, err := write(t, d.lines, d.dir, format)

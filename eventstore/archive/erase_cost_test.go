@@ -17,9 +17,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/archive/archivetest"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 	"leat/queries"
@@ -33,39 +33,39 @@ type lateLog struct {
 	erasures      []wire.Event
 }
 
-func (l *lateLog) perFile() eventstore.Position { return eventstore.Position(3 * l.orders) }
-func (l *lateLog) dropped() eventstore.Position { return eventstore.Position(l.files) * l.perFile() }
+func (l *lateLog) perFile() domain.Position { return domain.Position(3 * l.orders) }
+func (l *lateLog) dropped() domain.Position { return domain.Position(l.files) * l.perFile() }
 
 // order returns the id of the nth order of a file. Its invoice and an ack of both follow it.
-func (l *lateLog) order(file, n int) eventstore.MessageID {
-	return eventstore.MessageID(3*(file*l.orders+n) + 1)
+func (l *lateLog) order(file, n int) domain.MessageID {
+	return domain.MessageID(3*(file*l.orders+n) + 1)
 }
 
 // flow returns a chain of 20 messages in 5 files, each of which is the only message caused by the one before.
-func (l *lateLog) flow() (ids []eventstore.MessageID) {
+func (l *lateLog) flow() (ids []domain.MessageID) {
 	for i := range 20 {
 		ids = append(ids, l.order(1+i/4*(l.files/5), 1+i%4)+1)
 	}
 	return ids
 }
 
-func (l *lateLog) event(p eventstore.Position) wire.Event {
+func (l *lateLog) event(p domain.Position) wire.Event {
 	if p > l.dropped() {
 		return l.erasures[p-l.dropped()-1]
 	}
-	id, random := eventstore.MessageID(p), rand.New(rand.NewPCG(uint64(p), 0))
+	id, random := domain.MessageID(p), rand.New(rand.NewPCG(uint64(p), 0))
 	e := wire.Event{Position: p, At: time.UnixMicro(1_700_000_000_000_000 + 97*int64(p)).UTC(), Kind: "message.published", Channel: "q"}
-	switch e.Messages = []eventstore.MessageID{id}; {
+	switch e.Messages = []domain.MessageID{id}; {
 	case p <= 3:
 		e.Kind, e.Messages, e.Data = "channel.declared", nil, []byte(`{"kind": "queue"}`)
 		return e
 	case p%3 == 0:
-		e.Kind, e.Messages = "message.acked", []eventstore.MessageID{id - 2, id - 1}
+		e.Kind, e.Messages = "message.acked", []domain.MessageID{id - 2, id - 1}
 		return e
 	case p%3 == 1:
 		e.RoutingKey = new(fmt.Sprint("customer-", random.IntN(l.files*l.orders/3)))
 	default:
-		cause, flow := eventstore.MessageID(4+3*random.Int64N(int64(p)/3)), l.flow()
+		cause, flow := domain.MessageID(4+3*random.Int64N(int64(p)/3)), l.flow()
 		if i := slices.Index(flow, id); i > 0 {
 			cause = flow[i-1]
 		}
@@ -81,20 +81,20 @@ func (l *lateLog) event(p eventstore.Position) wire.Event {
 	return e
 }
 
-func (l *lateLog) Seal(context.Context) (eventstore.Position, error) {
-	return l.dropped() + eventstore.Position(len(l.erasures)), nil
+func (l *lateLog) Seal(context.Context) (domain.Position, error) {
+	return l.dropped() + domain.Position(len(l.erasures)), nil
 }
 
-func (l *lateLog) Verify(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
+func (l *lateLog) Verify(ctx context.Context, after domain.ChainPoint) (domain.ChainPage, error) {
 	end, err := l.Seal(ctx)
 	to := min(after.To+l.perFile(), end)
-	return eventstore.ChainPage{
-		Begin: after, End: eventstore.ChainPoint{To: to, Digest: sha256.Sum256([]byte(to.String()))},
+	return domain.ChainPage{
+		Begin: after, End: domain.ChainPoint{To: to, Digest: sha256.Sum256([]byte(to.String()))},
 		Seals: min(1, int(to-after.To)), Events: int64(to - after.To), More: to < end,
 	}, err
 }
 
-func (l *lateLog) Copy(_ context.Context, w io.Writer, from, to eventstore.Position, _ bool) error {
+func (l *lateLog) Copy(_ context.Context, w io.Writer, from, to domain.Position, _ bool) error {
 	var lines []byte
 	for p := from; p <= to; p++ {
 		lines = l.event(p).AppendLine(lines)
@@ -103,7 +103,7 @@ func (l *lateLog) Copy(_ context.Context, w io.Writer, from, to eventstore.Posit
 	return err
 }
 
-func (l *lateLog) Events(_ context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[wire.Event, error] {
+func (l *lateLog) Events(_ context.Context, kind domain.Kind, from domain.Position) iter.Seq2[wire.Event, error] {
 	return func(yield func(wire.Event, error) bool) {
 		for _, e := range append([]wire.Event{{Kind: "log.dropped", Data: fmt.Appendf(nil, `{"to": %d}`, l.dropped())}}, l.erasures...) {
 			if e.Kind == string(kind) && e.Position >= from && !yield(e, nil) {
@@ -113,7 +113,7 @@ func (l *lateLog) Events(_ context.Context, kind eventstore.Kind, from eventstor
 	}
 }
 
-func (l *lateLog) Erase(ctx context.Context, _, _ string, ids []eventstore.MessageID) error {
+func (l *lateLog) Erase(ctx context.Context, _, _ string, ids []domain.MessageID) error {
 	end, err := l.Seal(ctx)
 	l.erasures = append(l.erasures, wire.Event{Position: end + 1, At: time.UnixMicro(1_800_000_000_000_000).UTC(), Kind: "message.erased", Messages: ids})
 	return err
@@ -144,11 +144,11 @@ func sizeOf(t testing.TB, dir, pattern string) (size int64) {
 }
 
 // keyOf returns a Selection for the routing key of the nth order in a file, and the IDs of all orders with that key.
-func (l *lateLog) keyOf(file, n int) (s archive.Selection, ids []eventstore.MessageID) {
-	s.RoutingKey = l.event(eventstore.Position(l.order(file, n))).RoutingKey
-	for p := eventstore.Position(4); p < l.dropped(); p += 3 {
+func (l *lateLog) keyOf(file, n int) (s archive.Selection, ids []domain.MessageID) {
+	s.RoutingKey = l.event(domain.Position(l.order(file, n))).RoutingKey
+	for p := domain.Position(4); p < l.dropped(); p += 3 {
 		if *l.event(p).RoutingKey == *s.RoutingKey {
-			ids = append(ids, eventstore.MessageID(p))
+			ids = append(ids, domain.MessageID(p))
 		}
 	}
 	return s, ids
@@ -172,7 +172,7 @@ func TestFiltersSpareFiles(t *testing.T) {
 	}
 	// erase runs the erasures, asserts that no event file is downloaded twice, and returns the number of files
 	// downloaded.
-	erase := func(want []eventstore.MessageID, selections ...archive.Selection) (files int) {
+	erase := func(want []domain.MessageID, selections ...archive.Selection) (files int) {
 		t.Helper()
 		read, before := archive.Downloads{}, len(l.erasures)
 		done, err := read.Follow(ctx, l, dir, selections...)
@@ -184,7 +184,7 @@ func TestFiltersSpareFiles(t *testing.T) {
 				files++
 			}
 		}
-		var erased []eventstore.MessageID
+		var erased []domain.MessageID
 		for _, e := range l.erasures[before:] {
 			erased = append(erased, e.Messages...)
 		}
@@ -194,7 +194,7 @@ func TestFiltersSpareFiles(t *testing.T) {
 		require.Empty(t, left)
 		return files
 	}
-	find := func(s archive.Selection, want []eventstore.MessageID) int64 {
+	find := func(s archive.Selection, want []domain.MessageID) int64 {
 		t.Helper()
 		r := newReader()
 		found, err := queries.OfArchive(r).Find(ctx, queries.FindFilter{RoutingKey: s.RoutingKey}, nil)
@@ -211,11 +211,11 @@ func TestFiltersSpareFiles(t *testing.T) {
 	other, more := l.keyOf(3, 3)
 	require.LessOrEqual(t, erase(append(ids, more...), one, other), len(ids)+len(more)+1, "and the file that ends the archive")
 	header := l.order(20, 2) + 1
-	erase([]eventstore.MessageID{header}, archive.Selection{Headers: fmt.Appendf(nil, `{"n": %d}`, header)})
+	erase([]domain.MessageID{header}, archive.Selection{Headers: fmt.Appendf(nil, `{"n": %d}`, header)})
 
 	erased, err := archive.ReadErased(dir)
 	require.NoError(t, err)
-	require.ElementsMatch(t, slices.Concat(ids, more, []eventstore.MessageID{header}), slices.Collect(maps.Keys(erased.Messages)))
+	require.ElementsMatch(t, slices.Concat(ids, more, []domain.MessageID{header}), slices.Collect(maps.Keys(erased.Messages)))
 
 	// Indexes in the format of release 1.3.0 let lookups skip less data, but give the same results.
 	require.NoError(t, archive.RewriteIndexes(ctx, dir, false))
@@ -224,7 +224,7 @@ func TestFiltersSpareFiles(t *testing.T) {
 	one, ids = l.keyOf(30, 4)
 	require.Greater(t, find(one, ids), size/2)
 	erase(ids, one)
-	m, added, err := archive.AddIndexes(ctx, dir, func(_, _ eventstore.Position) {})
+	m, added, err := archive.AddIndexes(ctx, dir, func(_, _ domain.Position) {})
 	require.NoError(t, err)
 	require.Greater(t, added, len(m.Files)/2)
 	require.Less(t, find(l.keyOf(31, 4)), size/4)
@@ -294,7 +294,7 @@ func TestErasureBesideADamagedFile(t *testing.T) {
 	blocked, ids := l.keyOf(12, 2)
 	scan := archive.Selection{Headers: []byte(`{"n": 0}`)}
 	free := func(file int) archive.Selection {
-		return archive.Selection{MessageIDs: []eventstore.MessageID{l.order(file, 2) + 1}}
+		return archive.Selection{MessageIDs: []domain.MessageID{l.order(file, 2) + 1}}
 	}
 	requireLeft := func(s archive.Selection, n int) {
 		t.Helper()

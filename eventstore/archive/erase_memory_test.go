@@ -11,8 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -23,11 +23,11 @@ type producedLog struct {
 	others string // the producer of all other appends
 }
 
-func (l *producedLog) annsMessage() eventstore.Position {
-	return eventstore.Position(l.files/2) * l.perFile()
+func (l *producedLog) annsMessage() domain.Position {
+	return domain.Position(l.files/2) * l.perFile()
 }
 
-func (l *producedLog) Copy(_ context.Context, w io.Writer, from, to eventstore.Position, _ bool) error {
+func (l *producedLog) Copy(_ context.Context, w io.Writer, from, to domain.Position, _ bool) error {
 	var lines []byte
 	for p := from; p <= to; p++ {
 		if p > l.dropped() {
@@ -41,8 +41,8 @@ func (l *producedLog) Copy(_ context.Context, w io.Writer, from, to eventstore.P
 			e.Data = []byte(`{"kind": "stream"}`)
 		case p%2 == 0:
 			e.Kind = "message.published"
-			e.Messages = []eventstore.MessageID{eventstore.MessageID(p)}
-			e.Offset = new(eventstore.Offset(p/2 - 1))
+			e.Messages = []domain.MessageID{domain.MessageID(p)}
+			e.Offset = new(domain.Offset(p/2 - 1))
 			e.Content = wire.NewContent([]byte(`1`), wire.ContentJSON, []byte(`{}`))
 		case p == l.annsMessage()+1:
 			e.Data = []byte(`{"seq": "0", "producer": "ann"}`)
@@ -67,7 +67,7 @@ func producedArchive(t testing.TB, files, appends int, others string) (l *produc
 
 func (l *producedLog) eraseAnnsMessage(t testing.TB, dir string) {
 	t.Helper()
-	_, err := archive.Downloads{}.Follow(t.Context(), l, dir, archive.Selection{MessageIDs: []eventstore.MessageID{eventstore.MessageID(l.annsMessage())}})
+	_, err := archive.Downloads{}.Follow(t.Context(), l, dir, archive.Selection{MessageIDs: []domain.MessageID{domain.MessageID(l.annsMessage())}})
 	require.NoError(t, err)
 }
 

@@ -12,6 +12,7 @@ import (
 	"leat/eventstore/archive/internal/eventdata"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -78,7 +79,7 @@ func oldVersionsWarning(location string, versioned, certain bool) string {
 
 // Apply erases the plan's messages in the archive. Call it after erasing in the log. end is the log's last position
 // when that erasure began; later messages stay.
-func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Position, reason string) (left Leftovers, err error) {
+func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end domain.Position, reason string) (left Leftovers, err error) {
 	var others bool
 	err = e.guard.withLockedArchive(ctx, e.location, func(dir storage.Store, m *layout.Manifest) (err error) {
 		e.session.Manifest = m
@@ -91,7 +92,7 @@ func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Po
 		return err
 	})
 	if err == nil && !e.guard.archiveClosed && !others {
-		_, _, err = Write(ctx, e.log, e.location, "", func(_, _ eventstore.Position) {}) // archive the erasure's own events
+		_, _, err = Write(ctx, e.log, e.location, "", func(_, _ domain.Position) {}) // archive the erasure's own events
 	}
 	return left, err
 }
@@ -104,7 +105,7 @@ func (e *Eraser) Unerased(ctx context.Context, plan *ErasurePlan) (n int, err er
 	err = e.session.Reader.Read(ctx, func(s *Snapshot) error {
 		n = 0
 		for _, id := range erase.Targets(plan) {
-			switch event, err := s.Event(eventstore.Position(id)); {
+			switch event, err := s.Event(domain.Position(id)); {
 			case err != nil:
 				return err
 			case event != nil && !eventdata.IsErased(event):
@@ -134,15 +135,15 @@ func readErased(dir string) (erase.Erased, error) {
 // Revived is what an archive records as erased, and a log still has: its database was restored from an earlier backup, or
 // the erasure was that of another database. Only an operator can tell which.
 type Revived struct {
-	Messages  []eventstore.MessageID // with their payloads, or only with their routing keys
-	Intact    int64                  // how many of them have their payloads
+	Messages  []domain.MessageID // with their payloads, or only with their routing keys
+	Intact    int64              // how many of them have their payloads
 	Schedules []string
 }
 
 // messageLookup is the part of an ErasingLog that looks messages up.
 type messageLookup interface {
 	Source
-	Published(ctx context.Context, positions []eventstore.Position, visit func(*wire.Event)) (begin eventstore.Position, err error)
+	Published(ctx context.Context, positions []domain.Position, visit func(*wire.Event)) (begin domain.Position, err error)
 }
 
 // FindRevived compares the erasures of an archive with a log, and changes neither. Events have to match by their times
@@ -167,7 +168,7 @@ func findUndoneErasures(ctx context.Context, all erase.Erased, log messageLookup
 	}
 	found.Schedules = slices.Compact(slices.Sorted(slices.Values(found.Schedules)))
 	_, err = log.Published(ctx, erase.PositionsOf(slices.Sorted(maps.Keys(all.Messages))), func(e *wire.Event) {
-		id := eventstore.MessageID(e.Position)
+		id := domain.MessageID(e.Position)
 		if !e.At.Equal(all.Messages[id]) || eventdata.IsErased(e) && eventdata.OrZero(e.RoutingKey) == "" {
 			return
 		}

@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"leat/eventstore"
 	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/erase"
 	"leat/eventstore/archive/internal/index"
@@ -15,6 +14,7 @@ import (
 	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/verify"
+	"leat/eventstore/domain"
 )
 
 var realGroupRows, realBlockBytes, realKeptBlocks = codec.GroupRows, codec.BlockBytes, lookup.CachedBlocks
@@ -38,7 +38,7 @@ func UseRealSizes(b *testing.B) {
 var ReadErased = readErased
 
 // Find returns the messages that an erasure would remove from an archive.
-func Find(ctx context.Context, location string, selection Selection) ([]eventstore.MessageID, error) {
+func Find(ctx context.Context, location string, selection Selection) ([]domain.MessageID, error) {
 	r, err := NewReader(ctx, location)
 	if err != nil {
 		return nil, err
@@ -101,7 +101,7 @@ func (d Downloads) Follow(ctx context.Context, from ErasingSource, location stri
 	}
 	m.Folds = true
 	if done, err = erase.ApplyRequests(ctx, &m, from, meteredBucket{local, d}, requests, nil); err == nil {
-		_, err = archiveLogLocked(ctx, &m, from, meteredBucket{local, d}, "", func(_, _ eventstore.Position) {})
+		_, err = archiveLogLocked(ctx, &m, from, meteredBucket{local, d}, "", func(_, _ domain.Position) {})
 	}
 	return done, err
 }

@@ -15,6 +15,7 @@ import (
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/domain"
 )
 
 // Follower archives a log continuously, as leat serve --archive does. The Followers of several brokers take turns by the
@@ -119,7 +120,7 @@ func (f *Follower) Run(ctx context.Context) error {
 
 // archiverProgress is the row of leat.archiver.
 type archiverProgress struct {
-	archivedTo, erasedTo eventstore.Position
+	archivedTo, erasedTo domain.Position
 	runUnfinished        bool
 	damagedFiles         []string
 }
@@ -183,7 +184,7 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 		}
 	}
 	if err != nil { // an erasure that fails does not stop archiving, or the other erasures
-		if f.reloadManifest(dir) != nil || writer.CatchUp(ctx, m, f.source, dir, func(_, _ eventstore.Position) { progress.record(ctx) }) != nil {
+		if f.reloadManifest(dir) != nil || writer.CatchUp(ctx, m, f.source, dir, func(_, _ domain.Position) { progress.record(ctx) }) != nil {
 			return err
 		}
 	}
@@ -211,7 +212,7 @@ func (f *Follower) eraseAndArchive(ctx context.Context, dir storage.Store, reque
 	if done, err = erase.ApplyRequests(ctx, &f.manifest, f.source, dir, requests, goal.AfterFile); err != nil {
 		return done, err
 	}
-	if _, err = archiveLogWhile(ctx, &f.manifest, f.source, dir, "", goal, func(_, _ eventstore.Position) {}); err != nil {
+	if _, err = archiveLogWhile(ctx, &f.manifest, f.source, dir, "", goal, func(_, _ domain.Position) {}); err != nil {
 		return nil, err // report no request as done: its erasures may not have reached the files yet
 	}
 	return done, nil
@@ -285,7 +286,7 @@ func (f *Follower) loadErasureRequests(ctx context.Context) ([]*erase.Request, e
 	rows, _ := f.pool.Query(ctx, erasureRequestsSQL)
 	requests, err := pgx.CollectRows(rows, pgx.RowToAddrOfStructByPos[erase.Request])
 	for _, r := range requests {
-		r.Save = func(ctx context.Context, selected []eventstore.MessageID) error {
+		r.Save = func(ctx context.Context, selected []domain.MessageID) error {
 			_, err := f.pool.Exec(ctx, saveErasureRequestSQL, r.ID, selected, r.Residues)
 			return eventstore.FromPg(err)
 		}

@@ -14,6 +14,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 )
 
 // The background scrub reads each file once per this many archive intervals, 30 days by default, but no faster than
@@ -46,11 +47,11 @@ where a.location = $1 and not a.needs_takeover`
 
 // dueChecks describes the integrity checks that are due.
 type dueChecks struct {
-	archivedTo                 eventstore.Position
-	logBegin, lastDropPosition eventstore.Position // where the complete part of the log begins, and the position of the log.dropped event
-	checkRequestedTo           eventstore.Position // retention waits for the files up to here to be checked; 0: it is not waiting
+	archivedTo                 domain.Position
+	logBegin, lastDropPosition domain.Position // where the complete part of the log begins, and the position of the log.dropped event
+	checkRequestedTo           domain.Position // retention waits for the files up to here to be checked; 0: it is not waiting
 	scrubDue                   bool
-	scrubbedFrom               eventstore.Position
+	scrubbedFrom               domain.Position
 	damagedFiles               []string
 	keptRangesToCheck          positionRanges // positions of events that compaction has kept, and that retention now waits to drop
 }

@@ -14,39 +14,39 @@ import (
 	"github.com/klauspost/compress/zstd"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
 // scattered returns a log whose ack and purge events refer to random earlier messages, and a map from each message ID
 // to the positions of the events that refer to it.
-func scattered() (log, map[eventstore.MessageID][]eventstore.Position) {
+func scattered() (log, map[domain.MessageID][]domain.Position) {
 	random := rand.New(rand.NewPCG(1, 2))
-	events, naming := make([]wire.Event, 3000), map[eventstore.MessageID][]eventstore.Position{}
+	events, naming := make([]wire.Event, 3000), map[domain.MessageID][]domain.Position{}
 	for i := range events {
-		id := eventstore.MessageID(i + 1)
-		e := wire.Event{Kind: "message.published", Channel: "q", Messages: []eventstore.MessageID{id}}
+		id := domain.MessageID(i + 1)
+		e := wire.Event{Kind: "message.published", Channel: "q", Messages: []domain.MessageID{id}}
 		e.Content = wire.NewContent(fmt.Appendf(nil, `"secret %d"`, random.Int()), wire.ContentJSON, []byte("{}"))
-		if other := eventstore.MessageID(1 + random.IntN(i+1)); i%50 == 49 {
-			e = wire.Event{Kind: "message.purged", Channel: "q", Ranges: [][2]eventstore.MessageID{{other, other}}}
+		if other := domain.MessageID(1 + random.IntN(i+1)); i%50 == 49 {
+			e = wire.Event{Kind: "message.purged", Channel: "q", Ranges: [][2]domain.MessageID{{other, other}}}
 			id = other
 		} else if i%10 == 9 {
-			e, id = wire.Event{Kind: "message.acked", Channel: "q", Messages: []eventstore.MessageID{other}}, other
+			e, id = wire.Event{Kind: "message.acked", Channel: "q", Messages: []domain.MessageID{other}}, other
 		}
-		events[i], naming[id] = e, append(naming[id], eventstore.Position(i+1))
+		events[i], naming[id] = e, append(naming[id], domain.Position(i+1))
 	}
 	return logOf(events...), naming
 }
 
-func lookUp(t *testing.T, dir string, ids ...eventstore.MessageID) (found map[eventstore.MessageID][]eventstore.Position, read int64, err error) {
+func lookUp(t *testing.T, dir string, ids ...domain.MessageID) (found map[domain.MessageID][]domain.Position, read int64, err error) {
 	t.Helper()
 	r, err := archive.NewReader(t.Context(), dir)
 	require.NoError(t, err)
-	found = map[eventstore.MessageID][]eventstore.Position{}
+	found = map[domain.MessageID][]domain.Position{}
 	err = r.Read(t.Context(), func(s *archive.Snapshot) error {
 		for _, id := range ids {
-			err := s.Naming([]eventstore.MessageID{id}, s.Last, func(id eventstore.MessageID, e *wire.Event) bool {
+			err := s.Naming([]domain.MessageID{id}, s.Last, func(id domain.MessageID, e *wire.Event) bool {
 				found[id] = append(found[id], e.Position)
 				return true
 			})
@@ -62,9 +62,9 @@ func lookUp(t *testing.T, dir string, ids ...eventstore.MessageID) (found map[ev
 func TestIndex(t *testing.T) {
 	t.Parallel()
 	l, naming := scattered()
-	var ids []eventstore.MessageID
-	want := map[eventstore.MessageID][]eventstore.Position{}
-	for id := eventstore.MessageID(2991); id > 0; id -= 70 {
+	var ids []domain.MessageID
+	want := map[domain.MessageID][]domain.Position{}
+	for id := domain.MessageID(2991); id > 0; id -= 70 {
 		ids, want[id] = append(ids, id), naming[id]
 	}
 	for _, format := range formats {
@@ -103,7 +103,7 @@ func TestIndex(t *testing.T) {
 				require.NoError(t, os.WriteFile(file+".index", wrong, 0o600))
 				requireFound(why)
 			}
-			_, added, err := archive.AddIndexes(t.Context(), dir, func(_, _ eventstore.Position) {})
+			_, added, err := archive.AddIndexes(t.Context(), dir, func(_, _ domain.Position) {})
 			require.NoError(t, err)
 			require.Equal(t, 1, added)
 
@@ -124,9 +124,9 @@ func TestIndex(t *testing.T) {
 			require.NoError(t, err)
 			data[len(data)/3] ^= 1
 			require.NoError(t, os.WriteFile(file, data, 0o600))
-			all := make([]eventstore.MessageID, 100)
+			all := make([]domain.MessageID, 100)
 			for i := range all {
-				all[i] = eventstore.MessageID(30*i + 1)
+				all[i] = domain.MessageID(30*i + 1)
 			}
 			_, _, err = lookUp(t, dir, all...)
 			require.ErrorContains(t, err, m.Files[0].Name+" is not what was archived")
@@ -151,8 +151,8 @@ func TestIndexOfOneFrame(t *testing.T) {
 	for range 2 {
 		found, _, err := lookUp(t, dir, 2001, 1, 1001)
 		require.NoError(t, err)
-		require.Equal(t, map[eventstore.MessageID][]eventstore.Position{1: naming[1], 1001: naming[1001], 2001: naming[2001]}, found)
-		_, _, err = archive.AddIndexes(t.Context(), dir, func(_, _ eventstore.Position) {})
+		require.Equal(t, map[domain.MessageID][]domain.Position{1: naming[1], 1001: naming[1001], 2001: naming[2001]}, found)
+		_, _, err = archive.AddIndexes(t.Context(), dir, func(_, _ domain.Position) {})
 		require.NoError(t, err)
 		require.FileExists(t, filepath.Join(dir, f.Name+".index"))
 	}
@@ -161,10 +161,10 @@ func TestIndexOfOneFrame(t *testing.T) {
 // A run may end after it has added an erasure to the archive, and before it has rewritten the file of the message.
 func TestErasuresThatAnArchiveHasNotApplied(t *testing.T) {
 	t.Parallel()
-	l, dir := logOf(wire.Event{Kind: "message.erased", Messages: []eventstore.MessageID{1}}, wire.Event{Kind: "message.erased", Messages: []eventstore.MessageID{2}}), t.TempDir()
+	l, dir := logOf(wire.Event{Kind: "message.erased", Messages: []domain.MessageID{1}}, wire.Event{Kind: "message.erased", Messages: []domain.MessageID{2}}), t.TempDir()
 	m, err := write(t, l, dir, archive.NDJSON)
 	require.NoError(t, err)
-	m.Erased, m.Erasing = 1, []eventstore.MessageID{3}
+	m.Erased, m.Erasing = 1, []domain.MessageID{3}
 	text, err := json.Marshal(m)
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "manifest.json"), text, 0o600))
@@ -172,7 +172,7 @@ func TestErasuresThatAnArchiveHasNotApplied(t *testing.T) {
 	require.NoError(t, err)
 	c, err := r.Compare(t.Context(), log{})
 	require.NoError(t, err)
-	require.Equal(t, archive.Comparison{Erased: map[eventstore.MessageID]bool{2: true, 3: true}}, c)
+	require.Equal(t, archive.Comparison{Erased: map[domain.MessageID]bool{2: true, 3: true}}, c)
 }
 
 // A broker's reader lives as long as the broker, so it must not collect the indexes of the whole archive.

@@ -15,12 +15,13 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/domain"
 	"leat/eventstore/progress"
 	"leat/eventstore/wire"
 )
 
 // rareEvents are the positions of the events that archiveWithRareEvents puts among its messages.
-var rareEvents = map[eventstore.Position]wire.Event{
+var rareEvents = map[domain.Position]wire.Event{
 	701:  {Kind: "user.created", Data: []byte(`{"user":"eve"}`)},
 	1501: {Kind: "replay.started", Data: []byte(`{"id":1}`)}, // the name of republish.started in the first format
 	2301: {Kind: "user.created", Data: []byte(`{"user":"bob"}`)},
@@ -32,7 +33,7 @@ func archiveWithRareEvents(t *testing.T, format archive.Format) (l log, dir stri
 	events := make([]wire.Event, 3000)
 	for i := range events {
 		events[i] = message(fmt.Appendf(nil, `{"order":%d}`, i), wire.ContentJSON, "{}")
-		events[i].Messages = []eventstore.MessageID{eventstore.MessageID(i + 1)}
+		events[i].Messages = []domain.MessageID{domain.MessageID(i + 1)}
 	}
 	for p, e := range rareEvents {
 		events[p-1] = e
@@ -44,12 +45,12 @@ func archiveWithRareEvents(t *testing.T, format archive.Format) (l log, dir stri
 }
 
 // scanKinds returns the positions of some kinds as a broker finds them, and how many events it has decoded for that.
-func scanKinds(t *testing.T, r *archive.Reader, kinds ...eventstore.Kind) (found []eventstore.Position, decoded int) {
+func scanKinds(t *testing.T, r *archive.Reader, kinds ...domain.Kind) (found []domain.Position, decoded int) {
 	t.Helper()
 	require.NoError(t, r.Read(t.Context(), func(s *archive.Snapshot) error {
 		return s.Scan(1, s.Last, false, time.Time{}, time.Time{}, kinds, "", func(e *wire.Event) (bool, error) {
 			decoded++
-			if slices.Contains(kinds, eventstore.Kind(e.Kind)) {
+			if slices.Contains(kinds, domain.Kind(e.Kind)) {
 				found = append(found, e.Position)
 			}
 			return true, nil
@@ -59,12 +60,12 @@ func scanKinds(t *testing.T, r *archive.Reader, kinds ...eventstore.Kind) (found
 }
 
 // searchKinds is like scanKinds, for a reader without a broker. It checks that each line is the stored one.
-func searchKinds(t *testing.T, l log, dir string, kinds ...eventstore.Kind) (found []eventstore.Position, decoded int) {
+func searchKinds(t *testing.T, l log, dir string, kinds ...domain.Kind) (found []domain.Position, decoded int) {
 	t.Helper()
 	require.NoError(t, archive.Search(t.Context(), dir, archive.Filter{Kinds: kinds}, func(e *wire.Event, line []byte) (bool, error) {
 		decoded++
 		require.Equal(t, string(l[e.Position-1]), string(line)+"\n")
-		if slices.Contains(kinds, eventstore.Kind(e.Kind)) {
+		if slices.Contains(kinds, domain.Kind(e.Kind)) {
 			found = append(found, e.Position)
 		}
 		return true, nil
@@ -82,10 +83,10 @@ func TestSearchByKind(t *testing.T) {
 			require.NoError(t, err)
 			requireFound := func(why string, readsAll bool) {
 				t.Helper()
-				kinds := []eventstore.Kind{"user.created", "republish.started", eventstore.ChannelAltered, eventstore.LogDropped}
+				kinds := []domain.Kind{"user.created", "republish.started", eventstore.ChannelAltered, eventstore.LogDropped}
 				scanned, byScan := scanKinds(t, running, kinds...)
 				searched, bySearch := searchKinds(t, l, dir, kinds...)
-				require.Equal(t, []eventstore.Position{701, 1501, 2301, 2302}, scanned, why)
+				require.Equal(t, []domain.Position{701, 1501, 2301, 2302}, scanned, why)
 				require.Equal(t, scanned, searched, why)
 				if readsAll {
 					require.Equal(t, []int{len(l), len(l)}, []int{byScan, bySearch}, why)
@@ -95,7 +96,7 @@ func TestSearchByKind(t *testing.T) {
 				require.NoError(t, archive.VerifyIndexes(t.Context(), dir), why)
 			}
 			addIndexes := func() int {
-				_, added, err := archive.AddIndexes(t.Context(), dir, func(_, _ eventstore.Position) {})
+				_, added, err := archive.AddIndexes(t.Context(), dir, func(_, _ domain.Position) {})
 				require.NoError(t, err)
 				return added
 			}
@@ -121,7 +122,7 @@ func TestIndexThatHidesAKind(t *testing.T) {
 	t.Parallel()
 	hide := func(x *index.Index) {
 		for i := range x.Blocks {
-			x.Blocks[i].Kinds = slices.DeleteFunc(x.Blocks[i].Kinds, func(k eventstore.Kind) bool { return k == "user.created" })
+			x.Blocks[i].Kinds = slices.DeleteFunc(x.Blocks[i].Kinds, func(k domain.Kind) bool { return k == "user.created" })
 		}
 	}
 	// The summary of such an index lacks the kinds of the later blocks.
@@ -153,7 +154,7 @@ func TestIndexThatHidesAKind(t *testing.T) {
 	}
 	require.NoError(t, archive.EditIndexes(t.Context(), dir, hideInOtherVersion, hideInOtherVersion))
 	found, _ := searchKinds(t, l, dir, "user.created")
-	require.Equal(t, []eventstore.Position{701, 2301}, found)
+	require.Equal(t, []domain.Position{701, 2301}, found)
 }
 
 func TestSearchForAMessage(t *testing.T) {
@@ -163,8 +164,8 @@ func TestSearchForAMessage(t *testing.T) {
 		dir := t.TempDir()
 		_, err := write(t, l, dir, format)
 		require.NoError(t, err)
-		for id := eventstore.MessageID(2991); id > 0; id -= 170 {
-			var visited []eventstore.Position
+		for id := domain.MessageID(2991); id > 0; id -= 170 {
+			var visited []domain.Position
 			require.NoError(t, archive.Search(t.Context(), dir, archive.Filter{MessageID: id}, func(e *wire.Event, _ []byte) (bool, error) {
 				visited = append(visited, e.Position)
 				return true, nil
@@ -191,13 +192,13 @@ func TestSearchReportsADamagedBlock(t *testing.T) {
 		data[offset+20] ^= 1
 		require.NoError(t, os.WriteFile(filepath.Join(dir, file.Name), data, 0o600))
 
-		err = archive.Search(t.Context(), dir, archive.Filter{Kinds: []eventstore.Kind{"user.created"}}, func(_ *wire.Event, line []byte) (bool, error) {
+		err = archive.Search(t.Context(), dir, archive.Filter{Kinds: []domain.Kind{"user.created"}}, func(_ *wire.Event, line []byte) (bool, error) {
 			require.False(t, bytes.Contains(line, []byte("bob")))
 			return true, nil
 		})
-		damage := new(eventstore.Error)
+		damage := new(domain.Error)
 		require.ErrorAs(t, err, &damage)
-		require.Equal(t, eventstore.ArchiveDamaged, damage.Code)
+		require.Equal(t, domain.ArchiveDamaged, damage.Code)
 		require.Equal(t, file.To+1, damage.First)
 	}
 }
@@ -207,8 +208,8 @@ func TestSearchReportsProgressAndStops(t *testing.T) {
 	_, dir, _ := archiveWithRareEvents(t, archive.NDJSON)
 	var steps []progress.Step
 	ctx, cancel := context.WithCancel(progress.With(t.Context(), func(s progress.Step) { steps = append(steps, s) }))
-	search := func(kind eventstore.Kind) error {
-		return archive.Search(ctx, dir, archive.Filter{Kinds: []eventstore.Kind{kind}}, func(*wire.Event, []byte) (bool, error) { return true, nil })
+	search := func(kind domain.Kind) error {
+		return archive.Search(ctx, dir, archive.Filter{Kinds: []domain.Kind{kind}}, func(*wire.Event, []byte) (bool, error) { return true, nil })
 	}
 	require.NoError(t, search(eventstore.LogDropped))
 	require.Empty(t, steps, "no file has such events")

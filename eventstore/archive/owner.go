@@ -17,14 +17,15 @@ import (
 	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/domain"
 )
 
 // Database tells a database apart from its restored dumps and branches, which have the same log.
 type Database struct {
 	ID          string
-	Forked      eventstore.Position // for a copy that has not taken over, the position at which it began; otherwise 0
-	TakenOverAt time.Time           // zero if no operator has declared that it replaces its original
-	Now         time.Time           // by the database's clock
+	Forked      domain.Position // for a copy that has not taken over, the position at which it began; otherwise 0
+	TakenOverAt time.Time       // zero if no operator has declared that it replaces its original
+	Now         time.Time       // by the database's clock
 }
 
 // identifiedSource is a Source that knows its database. Other Sources are not checked against an archive's owner.
@@ -171,7 +172,7 @@ where location = $1 and owned_since < $3`
 func (f *Follower) checkOwnerAndRegister(ctx context.Context, dir storage.Store) error {
 	var (
 		location                     string
-		archivedTo, restored, copied eventstore.Position
+		archivedTo, restored, copied domain.Position
 	)
 	db := f.guard.identity
 	err := f.pool.QueryRow(ctx, ownerSQL).Scan(&location, &archivedTo, &restored, &copied, &db.ID, &db.Forked, &db.TakenOverAt, &db.Now)

@@ -18,6 +18,7 @@ import (
 	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -71,15 +72,15 @@ func (r *Reader) PlanErasure(ctx context.Context, selection Selection) (*Erasure
 
 // Comparison says how the log of a broker relates to an archive.
 type Comparison struct {
-	Same   bool                          // the archive belongs to this log, so IDs refer to the same messages in both
-	Erased map[eventstore.MessageID]bool // erased messages, whose files may not have been rewritten yet
+	Same   bool                      // the archive belongs to this log, so IDs refer to the same messages in both
+	Erased map[domain.MessageID]bool // erased messages, whose files may not have been rewritten yet
 }
 
 // Compare compares the archive with the log of a broker.
 func (r *Reader) Compare(ctx context.Context, from Source) (c Comparison, err error) {
 	var (
 		declared map[int64]bool
-		applied  eventstore.Position
+		applied  domain.Position
 	)
 	skipping, skipped := SkipDamaged(ctx)
 	err = r.Read(skipping, func(s *Snapshot) (err error) {
@@ -117,7 +118,7 @@ func (r *Reader) Compare(ctx context.Context, from Source) (c Comparison, err er
 
 // LogID returns the ID of the archived log, as a restore would find it. It is "" if the archive lacks the first channel,
 // because retention of 1.0.0 or earlier had dropped its declaration, or because only damaged files have the ID.
-func (r *Reader) LogID(ctx context.Context) (id eventstore.LogID, err error) {
+func (r *Reader) LogID(ctx context.Context) (id domain.LogID, err error) {
 	ctx, skipped := SkipDamaged(ctx)
 	err = r.Read(ctx, func(s *Snapshot) error {
 		may := func(k *index.Keys) bool { return len(k.Settings) > 0 || skipped() != nil } // log.archived events have the ID too
@@ -131,16 +132,16 @@ func (r *Reader) LogID(ctx context.Context) (id eventstore.LogID, err error) {
 
 // logIDIn returns the ID that an event records or implies, or "". complete means that the archive has the whole log, so its
 // first declaration is that of the first channel.
-func logIDIn(e *wire.Event, complete bool) eventstore.LogID {
+func logIDIn(e *wire.Event, complete bool) domain.LogID {
 	type channel struct {
-		ID         eventstore.ChannelID `json:"id"`
-		DeclaredAt time.Time            `json:"declared_at"`
+		ID         domain.ChannelID `json:"id"`
+		DeclaredAt time.Time        `json:"declared_at"`
 	}
 	var data struct {
 		channel
-		Log   eventstore.LogID `json:"log"`
-		Table string           `json:"table"`
-		Rows  json.RawMessage  `json:"rows"`
+		Log   domain.LogID    `json:"log"`
+		Table string          `json:"table"`
+		Rows  json.RawMessage `json:"rows"`
 	}
 	if json.Unmarshal(e.Data, &data) != nil || data.Log != "" {
 		return data.Log
@@ -160,13 +161,13 @@ func logIDIn(e *wire.Event, complete bool) eventstore.LogID {
 }
 
 // derivedLogID is leat_core.derived_log_id.
-func derivedLogID(firstDeclared time.Time) eventstore.LogID {
+func derivedLogID(firstDeclared time.Time) domain.LogID {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64(nil, uint64(firstDeclared.UnixMicro())))
-	return eventstore.LogID(hex.EncodeToString(sum[:8]))
+	return domain.LogID(hex.EncodeToString(sum[:8]))
 }
 
 func sharesChannel(ctx context.Context, from Source, declared map[int64]bool) (bool, error) {
-	for _, kind := range []eventstore.Kind{eventstore.ChannelDeclared, eventstore.CatalogSnapshot} {
+	for _, kind := range []domain.Kind{eventstore.ChannelDeclared, eventstore.CatalogSnapshot} {
 		for e, err := range from.Events(ctx, kind, 0) {
 			if err != nil || slices.ContainsFunc(eventdata.DeclarationsOf(&e), func(at int64) bool { return declared[at] }) {
 				return err == nil, err

@@ -17,6 +17,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 	"leat/migrations/dbtest"
 )
@@ -37,9 +38,9 @@ func edges() (events []wire.Event) {
 	events = append(events,
 		wire.Event{Kind: "of.a_later_version", At: early, DueAt: &early, ExpiresAt: &late},
 		wire.Event{Kind: "k", Channel: "Wähler/日本", Actor: "<ä> & \u2028 \" \\ \x7f", RoutingKey: new(""), Priority: new(9)},
-		wire.Event{Kind: "k", RoutingKey: new("é.👍"), Priority: new(-1), Offset: new(eventstore.Offset(0)), Delivery: math.MaxInt64},
-		wire.Event{Kind: "k", Offset: new(eventstore.Offset(math.MaxInt64)), Messages: []eventstore.MessageID{1}, Origins: []eventstore.MessageID{math.MaxInt64, 1}},
-		wire.Event{Kind: "k", Ranges: [][2]eventstore.MessageID{{1, 1}, {5, math.MaxInt64}}},
+		wire.Event{Kind: "k", RoutingKey: new("é.👍"), Priority: new(-1), Offset: new(domain.Offset(0)), Delivery: math.MaxInt64},
+		wire.Event{Kind: "k", Offset: new(domain.Offset(math.MaxInt64)), Messages: []domain.MessageID{1}, Origins: []domain.MessageID{math.MaxInt64, 1}},
+		wire.Event{Kind: "k", Ranges: [][2]domain.MessageID{{1, 1}, {5, math.MaxInt64}}},
 		wire.Event{Kind: "k", Data: json.RawMessage(`null`), Content: wire.Content{Headers: json.RawMessage(`{"of a copy": 1e400}`)}},
 		wire.Event{Kind: "k", Data: json.RawMessage(`{"b": [1.10, "\u00e4"], "a": {"b": 9007199254740993}}`)},
 		message(nil, "", "{}"),
@@ -52,9 +53,9 @@ func edges() (events []wire.Event) {
 		message([]byte(`"ä< >&"`), "application/cloudevents+json; charset=utf-8", `{"ä": ["<>&"]}`),
 		message([]byte{0, 0xff, '\n'}, "application/octet-stream", "{}"),
 	)
-	var many []eventstore.MessageID
+	var many []domain.MessageID
 	for i := range 10_000 {
-		many = append(many, eventstore.MessageID(i*i+1))
+		many = append(many, domain.MessageID(i*i+1))
 	}
 	return append(events, wire.Event{Kind: "k", Messages: many, Origins: many}, wire.Event{Kind: "k", Actor: "after many"})
 }
@@ -118,7 +119,7 @@ func TestG8ArchiveOfAnything(t *testing.T) {
 
 func anyEvent() *rapid.Generator[wire.Event] {
 	text := rapid.OneOf(rapid.Just(""), rapid.SampledFrom([]string{"a", "b", "orders"}), rapid.String())
-	ids := rapid.SliceOfN(rapid.Map(rapid.Int64Range(1, math.MaxInt64), func(id int64) eventstore.MessageID { return eventstore.MessageID(id) }), 0, 5)
+	ids := rapid.SliceOfN(rapid.Map(rapid.Int64Range(1, math.MaxInt64), func(id int64) domain.MessageID { return domain.MessageID(id) }), 0, 5)
 	at := rapid.Map(rapid.Int64Range(-62_135_596_800_000_000, 253_402_300_799_999_999), func(micros int64) time.Time { return time.UnixMicro(micros).UTC() })
 	document := rapid.Map(rapid.MapOf(rapid.String(), rapid.String()), func(m map[string]string) json.RawMessage {
 		text, err := json.Marshal(m)
@@ -132,17 +133,17 @@ func anyEvent() *rapid.Generator[wire.Event] {
 		e := wire.Event{
 			At: at.Draw(t, "at"), Kind: string(rapid.SampledFrom(eventstore.Kinds()).Draw(t, "kind")),
 			Channel: text.Draw(t, "channel"), Actor: text.Draw(t, "actor"), Messages: ids.Draw(t, "messages"), Origins: ids.Draw(t, "origins"),
-			Delivery:   eventstore.Position(rapid.Int64Range(0, math.MaxInt64).Draw(t, "delivery")),
+			Delivery:   domain.Position(rapid.Int64Range(0, math.MaxInt64).Draw(t, "delivery")),
 			DueAt:      rapid.Ptr(at, true).Draw(t, "due"),
 			ExpiresAt:  rapid.Ptr(at, true).Draw(t, "expires"),
 			RoutingKey: rapid.Ptr(text, true).Draw(t, "key"),
 			Priority:   rapid.Ptr(rapid.IntRange(math.MinInt16, math.MaxInt16), true).Draw(t, "priority"),
 		}
 		for _, id := range ids.Draw(t, "ranges") {
-			e.Ranges = append(e.Ranges, [2]eventstore.MessageID{id, id + 1})
+			e.Ranges = append(e.Ranges, [2]domain.MessageID{id, id + 1})
 		}
 		if rapid.Bool().Draw(t, "in a stream") {
-			e.Offset = new(eventstore.Offset(rapid.Int64Range(0, math.MaxInt64).Draw(t, "offset")))
+			e.Offset = new(domain.Offset(rapid.Int64Range(0, math.MaxInt64).Draw(t, "offset")))
 		}
 		if rapid.Bool().Draw(t, "with headers") {
 			e.Headers = document.Draw(t, "headers")

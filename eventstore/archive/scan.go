@@ -7,21 +7,21 @@ import (
 	"slices"
 	"time"
 
-	"leat/eventstore"
 	"leat/eventstore/archive/internal/eventdata"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 	"leat/eventstore/progress"
 	"leat/eventstore/wire"
 )
 
 // Filter describes the events that a Search is for. Zero values select all.
 type Filter struct {
-	From, To     eventstore.Position // inclusive
-	Since, Until time.Time           // Since inclusive, Until exclusive
-	Kinds        []eventstore.Kind
-	MessageID    eventstore.MessageID // events that list this message
+	From, To     domain.Position // inclusive
+	Since, Until time.Time       // Since inclusive, Until exclusive
+	Kinds        []domain.Kind
+	MessageID    domain.MessageID // events that list this message
 	RoutingKey   string
 }
 
@@ -64,7 +64,7 @@ type search struct {
 	visit    func(e *wire.Event, line []byte) (more bool, err error)
 }
 
-func (s *search) overlaps(first, last eventstore.Position) bool {
+func (s *search) overlaps(first, last domain.Position) bool {
 	return last >= s.From && (s.To == 0 || first <= s.To)
 }
 

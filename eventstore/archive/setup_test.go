@@ -16,6 +16,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 	"leat/migrations/dbtest"
 )
@@ -25,32 +26,32 @@ func TestMain(m *testing.M) { os.Exit(dbtest.Main(m)) }
 // log is a fake broker whose events are lines with consecutive positions, all in one page of the hash chain.
 type log [][]byte
 
-func (l log) Seal(context.Context) (eventstore.Position, error) { return 0, nil }
+func (l log) Seal(context.Context) (domain.Position, error) { return 0, nil }
 
-func (l log) Verify(_ context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
+func (l log) Verify(_ context.Context, after domain.ChainPoint) (domain.ChainPage, error) {
 	if after.To > 0 {
-		return eventstore.ChainPage{}, nil
+		return domain.ChainPage{}, nil
 	}
-	end := eventstore.Position(len(l))
-	return eventstore.ChainPage{
+	end := domain.Position(len(l))
+	return domain.ChainPage{
 		Seals: 1, Events: int64(len(l)), Settled: end + 1,
-		End: eventstore.ChainPoint{To: end, Seal: end + 1, Digest: sha256.Sum256([]byte("digest"))},
+		End: domain.ChainPoint{To: end, Seal: end + 1, Digest: sha256.Sum256([]byte("digest"))},
 	}, nil
 }
 
-func (l log) Events(context.Context, eventstore.Kind, eventstore.Position) iter.Seq2[wire.Event, error] {
+func (l log) Events(context.Context, domain.Kind, domain.Position) iter.Seq2[wire.Event, error] {
 	return func(func(wire.Event, error) bool) {} // nothing was erased
 }
 
-func (l log) Transactions(_ context.Context, _, _ eventstore.Position) ([][2]eventstore.Position, error) {
+func (l log) Transactions(_ context.Context, _, _ domain.Position) ([][2]domain.Position, error) {
 	return nil, nil
 }
 
-func (l log) Segments(_ context.Context, _, _ eventstore.Position) ([]json.RawMessage, error) {
+func (l log) Segments(_ context.Context, _, _ domain.Position) ([]json.RawMessage, error) {
 	return nil, nil
 }
 
-func (l log) Copy(_ context.Context, w io.Writer, _, _ eventstore.Position, _ bool) error {
+func (l log) Copy(_ context.Context, w io.Writer, _, _ domain.Position, _ bool) error {
 	for len(l) > 0 {
 		n := min(len(l), 7) // write several lines at once, as a broker does
 		if _, err := w.Write(bytes.Join(l[:n], nil)); err != nil {
@@ -66,7 +67,7 @@ func (l log) Note(context.Context, eventstore.ArchivedRange) error { return nil 
 // logOf builds a fake log from events, giving them consecutive positions and encoding each as an NDJSON line.
 func logOf(events ...wire.Event) (l log) {
 	for i, e := range events {
-		e.Position = eventstore.Position(i + 1)
+		e.Position = domain.Position(i + 1)
 		if e.At.IsZero() {
 			e.At = time.UnixMicro(1_700_000_000_000_000 + int64(i)).UTC()
 		}
@@ -79,7 +80,7 @@ func write(t require.TestingT, l log, dir string, format archive.Format) (archiv
 	if h, ok := t.(*testing.T); ok {
 		h.Helper()
 	}
-	m, _, err := archive.Write(context.Background(), l, dir, format, func(_, _ eventstore.Position) {})
+	m, _, err := archive.Write(context.Background(), l, dir, format, func(_, _ domain.Position) {})
 	return m, err
 }
 

@@ -12,8 +12,8 @@ import (
 	"github.com/parquet-go/parquet-go"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -94,8 +94,8 @@ func TestParquetByColumns(t *testing.T) {
 	e := message([]byte(`{"order":4711}`), wire.ContentJSON, `{"a":1}`)
 	e.At, e.RoutingKey = time.UnixMicro(1_800_000_000_000_001).UTC(), new("k")
 	table, done := openTable(t, logOf(e, wire.Event{
-		Kind: "message.acked", At: e.At, Messages: []eventstore.MessageID{1, 7},
-		Ranges: [][2]eventstore.MessageID{{1, 2}},
+		Kind: "message.acked", At: e.At, Messages: []domain.MessageID{1, 7},
+		Ranges: [][2]domain.MessageID{{1, 2}},
 	}))
 	defer done()
 	type row struct {
@@ -141,7 +141,7 @@ type meanwhile struct {
 	do func()
 }
 
-func (l meanwhile) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
+func (l meanwhile) Copy(ctx context.Context, w io.Writer, from, to domain.Position, kept bool) error {
 	l.do()
 	return l.log.Copy(ctx, w, from, to, kept)
 }
@@ -169,7 +169,7 @@ func TestArchiveHasOneWriter(t *testing.T) {
 		put(unnamed, behind, foreign)
 		_, err := write(t, l, dir, archive.NDJSON)
 		require.ErrorContains(t, err, "is being written by another leat archive")
-	}}, dir, archive.NDJSON, func(_, _ eventstore.Position) {})
+	}}, dir, archive.NDJSON, func(_, _ domain.Position) {})
 	require.NoError(t, err)
 	_, err = write(t, l, dir, archive.NDJSON)
 	require.NoError(t, err)

@@ -19,6 +19,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 	"leat/queries"
 )
@@ -31,13 +32,13 @@ const (
 )
 
 // shopLog is an archive.Source of orders, which an exchange copies to a queue. Each is delivered and acked 10,000 orders later.
-type shopLog struct{ end eventstore.Position }
+type shopLog struct{ end domain.Position }
 
-func (shopLog) event(p eventstore.Position) *wire.Event {
+func (shopLog) event(p domain.Position) *wire.Event {
 	const lag = 10_000 * shopOrder
 	e := &wire.Event{Position: p, At: time.UnixMicro(1_700_000_000_000_000 + 97*int64(p)).UTC(), Channel: "billing", Actor: "shop@web-1"}
 	order := p - p%shopOrder
-	origin, late := []eventstore.MessageID{eventstore.MessageID(order)}, []eventstore.MessageID{eventstore.MessageID(order - lag + 1)}
+	origin, late := []domain.MessageID{domain.MessageID(order)}, []domain.MessageID{domain.MessageID(order - lag + 1)}
 	switch step := p % shopOrder; {
 	case p == 1:
 		e.Kind, e.Channel, e.Data = "channel.declared", "orders", []byte(`{"kind": "exchange"}`)
@@ -53,7 +54,7 @@ func (shopLog) event(p eventstore.Position) *wire.Event {
 	case step == 2:
 		e.Kind, e.Channel, e.Messages, e.Data = "message.routed", "orders", origin, fmt.Appendf(nil, `{"to": [%d], "cause": "link"}`, p+1)
 	case step == 3:
-		e.Kind, e.Messages, e.Origins, e.Data = "message.copied", []eventstore.MessageID{origin[0] + 1}, origin, fmt.Appendf(nil, `{"from": %d}`, p-1)
+		e.Kind, e.Messages, e.Origins, e.Data = "message.copied", []domain.MessageID{origin[0] + 1}, origin, fmt.Appendf(nil, `{"from": %d}`, p-1)
 	case step == 4:
 		e.Kind, e.Messages, e.Delivery, e.DueAt = "message.delivered", late, p, new(e.At.Add(time.Minute))
 	default:
@@ -62,9 +63,9 @@ func (shopLog) event(p eventstore.Position) *wire.Event {
 	return e
 }
 
-func (l shopLog) Verify(_ context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
+func (l shopLog) Verify(_ context.Context, after domain.ChainPoint) (domain.ChainPage, error) {
 	to := min(after.To+shopFile*shopOrder/(shopOrder-1), l.end)
-	page := eventstore.ChainPage{Begin: after, End: eventstore.ChainPoint{To: to, Digest: sha256.Sum256([]byte(to.String()))}, Seals: 1, More: to < l.end}
+	page := domain.ChainPage{Begin: after, End: domain.ChainPoint{To: to, Digest: sha256.Sum256([]byte(to.String()))}, Seals: 1, More: to < l.end}
 	for p := after.To + 1; p <= to; p++ {
 		if l.event(p) != nil {
 			page.Events++
@@ -73,7 +74,7 @@ func (l shopLog) Verify(_ context.Context, after eventstore.ChainPoint) (eventst
 	return page, nil
 }
 
-func (l shopLog) Copy(_ context.Context, w io.Writer, from, to eventstore.Position, _ bool) (err error) {
+func (l shopLog) Copy(_ context.Context, w io.Writer, from, to domain.Position, _ bool) (err error) {
 	var lines []byte
 	for p := from; p <= to && err == nil; p++ {
 		if e := l.event(p); e != nil {
@@ -87,18 +88,18 @@ func (l shopLog) Copy(_ context.Context, w io.Writer, from, to eventstore.Positi
 	return err
 }
 
-func (l shopLog) Seal(context.Context) (eventstore.Position, error)  { return l.end, nil }
+func (l shopLog) Seal(context.Context) (domain.Position, error)      { return l.end, nil }
 func (shopLog) Note(context.Context, eventstore.ArchivedRange) error { return nil }
 
-func (shopLog) Transactions(context.Context, eventstore.Position, eventstore.Position) ([][2]eventstore.Position, error) {
+func (shopLog) Transactions(context.Context, domain.Position, domain.Position) ([][2]domain.Position, error) {
 	return nil, nil
 }
 
-func (shopLog) Segments(_ context.Context, _, _ eventstore.Position) ([]json.RawMessage, error) {
+func (shopLog) Segments(_ context.Context, _, _ domain.Position) ([]json.RawMessage, error) {
 	return nil, nil
 }
 
-func (shopLog) Events(context.Context, eventstore.Kind, eventstore.Position) iter.Seq2[wire.Event, error] {
+func (shopLog) Events(context.Context, domain.Kind, domain.Position) iter.Seq2[wire.Event, error] {
 	return func(func(wire.Event, error) bool) {}
 }
 
@@ -112,8 +113,8 @@ func BenchmarkTraceInAnArchive(b *testing.B) {
 	archive.UseRealSizes(b)
 	for _, format := range []archive.Format{archive.NDJSON, archive.Parquet} {
 		b.Run(string(format), func(b *testing.B) {
-			dir, log := b.TempDir(), shopLog{eventstore.Position(wanted/(shopOrder-1)+10_000) * shopOrder}
-			m, _, err := archive.Write(b.Context(), log, dir, format, func(_, _ eventstore.Position) {})
+			dir, log := b.TempDir(), shopLog{domain.Position(wanted/(shopOrder-1)+10_000) * shopOrder}
+			m, _, err := archive.Write(b.Context(), log, dir, format, func(_, _ domain.Position) {})
 			require.NoError(b, err)
 			manifest, err := os.Stat(filepath.Join(dir, "manifest.json"))
 			require.NoError(b, err)
@@ -126,7 +127,7 @@ func BenchmarkTraceInAnArchive(b *testing.B) {
 			for b.Loop() {
 				reader, err := archive.NewReader(b.Context(), dir)
 				require.NoError(b, err)
-				id := eventstore.MessageID(1+rand.Int64N(int64(log.end)/shopOrder-10_001)) * shopOrder
+				id := domain.MessageID(1+rand.Int64N(int64(log.end)/shopOrder-10_001)) * shopOrder
 				family, err := queries.OfArchive(reader).Lineage(b.Context(), id, queries.LineageFilter{})
 				require.NoError(b, err)
 				require.Len(b, family.Members, 2)

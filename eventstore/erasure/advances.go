@@ -3,7 +3,7 @@ package erasure
 import (
 	"slices"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // advanceGroup identifies the producer.advanced events that an erasure treats alike. There is one event for each append, so a
@@ -39,7 +39,7 @@ func (s *Subject) sortRepeats() {
 }
 
 // isCandidate reports whether the Subject has kept the event at a position, by itself or merged into another.
-func (p *planner) isCandidate(position eventstore.Position) bool {
+func (p *planner) isCandidate(position domain.Position) bool {
 	for _, first := range p.firstAdvances {
 		if _, found := slices.BinarySearch(first.repeats, position); found {
 			return true

@@ -10,6 +10,7 @@ import (
 	"strconv"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/kinds"
 )
 
@@ -23,11 +24,11 @@ type Plan struct {
 
 // Rename is a value that a read model has to replace.
 type Rename struct {
-	Table   string               `json:"table"` // the read model: dedup, producers, sequences, points or configuration
-	Channel string               `json:"channel,omitempty"`
-	Old     string               `json:"old"`
-	New     string               `json:"new"`
-	Message eventstore.MessageID `json:"message,omitempty"`
+	Table   string           `json:"table"` // the read model: dedup, producers, sequences, points or configuration
+	Channel string           `json:"channel,omitempty"`
+	Old     string           `json:"old"`
+	New     string           `json:"new"`
+	Message domain.MessageID `json:"message,omitempty"`
 }
 
 // erasedText is the placeholder for an erased text field that must not be empty.
@@ -121,11 +122,11 @@ func (p *planner) planEvent(e *editCandidate) {
 		p.planPauseReasonErasure(e, e.channel, "paused")
 	case eventstore.MirrorSkipped:
 		offset := asInteger(valueAtPath(e.data, "offset"))
-		if p.messageByOffset[Place{e.channel, offset}] != nil || (e.channel == "" && p.isCandidate(eventstore.Position(offset))) {
+		if p.messageByOffset[Place{e.channel, offset}] != nil || (e.channel == "" && p.isCandidate(domain.Position(offset))) {
 			p.planFreeTextErasure(e)
 		}
 	case eventstore.ProjectionFailed, eventstore.ProjectionRetried, eventstore.ProjectionSkipped:
-		if p.isCandidate(eventstore.Position(asInteger(valueAtPath(e.data, "position")))) {
+		if p.isCandidate(domain.Position(asInteger(valueAtPath(e.data, "position")))) {
 			p.planFreeTextErasure(e)
 		}
 	case eventstore.LogDropped:
@@ -210,7 +211,7 @@ func (p *planner) planCopied(e *editCandidate) {
 		}
 	}
 	// All copies in one message.copied event share its headers, so the headers must stay until every copy is erased.
-	left := slices.ContainsFunc(e.origins, func(id eventstore.MessageID) bool {
+	left := slices.ContainsFunc(e.origins, func(id domain.MessageID) bool {
 		_, erased := p.erasingNowByOrigin[id]
 		return !erased
 	})

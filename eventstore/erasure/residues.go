@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Residue is a link from a message that retention has dropped to state that the log may still have. Only an archive
@@ -17,10 +17,10 @@ type Residue struct {
 }
 
 // Residues returns those of the messages up to a position. A key is among them only if no other message has it.
-func (s *Subject) Residues(upTo eventstore.Position) []Residue {
+func (s *Subject) Residues(upTo domain.Position) []Residue {
 	all := map[Residue]bool{}
 	for _, m := range s.messages {
-		if eventstore.Position(m.ID) > upTo {
+		if domain.Position(m.ID) > upTo {
 			continue
 		}
 		if m.Key != "" && !s.keysStillInUse[Key{m.Channel, m.Key}] {
@@ -29,7 +29,7 @@ func (s *Subject) Residues(upTo eventstore.Position) []Residue {
 		if m.Offset >= 0 {
 			all[Residue{Kind: "offset", Channel: m.Channel, Number: m.Offset}] = true
 		}
-		if name := s.schedules.nameByMessage[eventstore.Position(m.ID)]; name != "" {
+		if name := s.schedules.nameByMessage[domain.Position(m.ID)]; name != "" {
 			all[Residue{"schedule", m.Channel, name, int64(m.ID)}] = true
 		}
 	}
@@ -54,7 +54,7 @@ func (s *Subject) AddResidue(r Residue) bool {
 	case "seq":
 		s.streamSeqsToErase[k] = true
 	case "schedule":
-		s.schedules.nameByMessage[eventstore.Position(r.Number)] = r.Name
+		s.schedules.nameByMessage[domain.Position(r.Number)] = r.Name
 	default:
 		return false
 	}

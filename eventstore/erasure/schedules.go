@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -24,7 +25,7 @@ type scheduleVersion struct {
 	definition
 	channel           string
 	headers           map[string]any
-	since             eventstore.Position
+	since             domain.Position
 	fromConfiguration bool // found in an applied configuration, from which the actual schedule may differ
 	edits             []Edit
 }
@@ -32,8 +33,8 @@ type scheduleVersion struct {
 // scheduleTracker decides which schedule definitions to erase: those that match the erasure's selection, and those that
 // published an erased message. A schedule's current definition is kept, because it still needs it to run.
 type scheduleTracker struct {
-	nameByMessage      map[eventstore.Position]string // name of the schedule that published each message
-	currentByName      map[string]*scheduleVersion    // current definition of each schedule; nil if it was deleted
+	nameByMessage      map[domain.Position]string  // name of the schedule that published each message
+	currentByName      map[string]*scheduleVersion // current definition of each schedule; nil if it was deleted
 	definitionsToErase map[definition]bool
 }
 
@@ -42,8 +43,8 @@ func (c *scheduleTracker) trackEvent(s *Subject, e *editCandidate) (done bool) {
 	name := asText(valueAtPath(e.data, "schedule"))
 	switch e.kind {
 	case eventstore.ScheduleAdvanced:
-		if id := asInteger(valueAtPath(e.data, "message_id")); s.erasingNowByOrigin[eventstore.MessageID(id)] {
-			c.nameByMessage[eventstore.Position(id)] = name
+		if id := asInteger(valueAtPath(e.data, "message_id")); s.erasingNowByOrigin[domain.MessageID(id)] {
+			c.nameByMessage[domain.Position(id)] = name
 		}
 	case eventstore.ScheduleDeleted:
 		c.currentByName[name] = nil
@@ -80,7 +81,7 @@ func (s *Subject) SetSchedules(rows json.RawMessage) {
 // occur.
 func (s *Subject) Follow(before, after *wire.Event) {
 	definitions := func(e *wire.Event) []*scheduleVersion {
-		return s.scheduleVersionsIn(&editCandidate{kind: eventstore.Kind(e.Kind), data: decodeJSON(e.Data)})
+		return s.scheduleVersionsIn(&editCandidate{kind: domain.Kind(e.Kind), data: decodeJSON(e.Data)})
 	}
 	left := definitions(after)
 	for _, d := range definitions(before) {
@@ -106,7 +107,7 @@ func (s *Subject) scheduleVersionsIn(e *editCandidate) (all []*scheduleVersion) 
 	}
 	for i, row := range catalogSnapshotRows(e, "schedules") {
 		payload, _ := hex.DecodeString(strings.TrimPrefix(asText(valueAtPath(row, "payload")), `\x`)) // cannot fail: PostgreSQL encoded it
-		add(&scheduleVersion{channel: s.channelName(valueAtPath(row, "channel_id")), since: eventstore.Position(asInteger(valueAtPath(e.data, "as_of"))), edits: blankingEdits(`\x`, "rows", strconv.Itoa(i))},
+		add(&scheduleVersion{channel: s.channelName(valueAtPath(row, "channel_id")), since: domain.Position(asInteger(valueAtPath(e.data, "as_of"))), edits: blankingEdits(`\x`, "rows", strconv.Itoa(i))},
 			asText(valueAtPath(row, "name")), valueAtPath(row, "routing_key"), valueAtPath(row, "headers"), payload)
 	}
 	path, ok := appliedConfigPath(e)
@@ -178,7 +179,7 @@ func (c *scheduleTracker) markDefinitionsToErase(s *Subject) {
 // scheduleVersionAt returns a schedule's definition as of a position. If retention has dropped it, the next one from a catalog
 // snapshot is used. Definitions in applied configurations are a fallback, because earlier releases logged a schedule's
 // message only there.
-func scheduleVersionAt(all []*scheduleVersion, position eventstore.Position) (found *scheduleVersion) {
+func scheduleVersionAt(all []*scheduleVersion, position domain.Position) (found *scheduleVersion) {
 	if own := slices.DeleteFunc(slices.Clone(all), func(d *scheduleVersion) bool { return d.fromConfiguration || d.since > position }); len(own) > 0 {
 		all = own
 	}

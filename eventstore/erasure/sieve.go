@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -21,7 +22,7 @@ func (s *Subject) Sieve() (unrelated func(*wire.Event) bool) {
 	names := s.namesInAnyChannel()
 	return func(e *wire.Event) bool {
 		// kinds: personal - arrives - settles - message.delivered - mirror.skipped - schedule.declared - config.applied - projection.failed - projection.retried - projection.skipped
-		switch eventstore.Kind(e.Kind) {
+		switch domain.Kind(e.Kind) {
 		case eventstore.ProducerAdvanced, eventstore.StreamIndexed, eventstore.PointAltered,
 			eventstore.CircuitOpened, eventstore.CircuitHalfOpened, eventstore.CircuitClosed:
 			return !p.wouldEdit(candidateOf(e, false))

@@ -7,12 +7,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
 // stateOf returns an event of each kind that the sieve judges, all about one person's message at an offset of the stream s.
 func stateOf(name string, offset int) []wire.Event {
-	event := func(kind eventstore.Kind, channel, data string, args ...any) wire.Event {
+	event := func(kind domain.Kind, channel, data string, args ...any) wire.Event {
 		return wire.Event{Kind: string(kind), Channel: channel, Data: fmt.Appendf(nil, data, args...)}
 	}
 	circuit := event(eventstore.CircuitOpened, "s", `{"messages": %d}`, 1)
@@ -35,8 +36,8 @@ func TestSieveKeepsOnlyWhatThePlanEdits(t *testing.T) {
 		s := NewSubject(Selection{})
 		s.Add(1)
 		s.Learn(&wire.Event{
-			Position: 1, Kind: string(eventstore.MessagePublished), Channel: "s", Messages: []eventstore.MessageID{1},
-			RoutingKey: new("ann"), Offset: new(eventstore.Offset(0)),
+			Position: 1, Kind: string(eventstore.MessagePublished), Channel: "s", Messages: []domain.MessageID{1},
+			RoutingKey: new("ann"), Offset: new(domain.Offset(0)),
 		}, false)
 		s.Blame(&own[0])
 		events := stateOf("ann", 0)
@@ -44,7 +45,7 @@ func TestSieveKeepsOnlyWhatThePlanEdits(t *testing.T) {
 			events = append(events, stateOf(fmt.Sprint("other-", n), n+1)...)
 		}
 		for i := range events {
-			events[i].Position = eventstore.Position(i + 2)
+			events[i].Position = domain.Position(i + 2)
 			if !unrelated(&events[i]) {
 				s.Learn(&events[i], false)
 			}
@@ -65,15 +66,15 @@ func TestAppendsOfOneProducerAreKeptAsPositions(t *testing.T) {
 	s := NewSubject(Selection{})
 	advanced := stateOf("ann", 0)[0]
 	s.Blame(&advanced)
-	for _, advanced.Position = range []eventstore.Position{3, 5, 2, 5, 3, 4} {
+	for _, advanced.Position = range []domain.Position{3, 5, 2, 5, 3, 4} {
 		s.Learn(&advanced, false)
 	}
 	require.Len(t, s.editCandidates, 1)
 	s.Learn(&wire.Event{Position: 6, Kind: string(eventstore.ProjectionFailed), Data: []byte(`{"position": 4, "error": "ann"}`)}, false)
 	edits := s.Plan(nil).Edits
 	require.Len(t, edits, 2)
-	require.Equal(t, []eventstore.Position{2, 3, 4, 5}, edits[0].Events)
-	require.Equal(t, []eventstore.Position{6}, edits[1].Events)
+	require.Equal(t, []domain.Position{2, 3, 4, 5}, edits[0].Events)
+	require.Equal(t, []domain.Position{6}, edits[1].Events)
 
 	advanced.Position = 1
 	s.Learn(&advanced, true)

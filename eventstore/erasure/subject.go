@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/kinds"
 	"leat/eventstore/wire"
 )
@@ -26,30 +27,30 @@ type Place struct {
 
 // Message is a message that is being erased, or a copy of it.
 type Message struct {
-	Place                        // the offset is -1 outside of streams
-	ID      eventstore.MessageID `json:"id"`
-	Key     string               `json:"key"`
-	Version int64                `json:"version"` // the key's version in a versioned stream; otherwise -1
-	Sealed  bool                 `json:"sealed"`  // its routing key cannot be erased without breaking an earlier release's hash chain
+	Place                    // the offset is -1 outside of streams
+	ID      domain.MessageID `json:"id"`
+	Key     string           `json:"key"`
+	Version int64            `json:"version"` // the key's version in a versioned stream; otherwise -1
+	Sealed  bool             `json:"sealed"`  // its routing key cannot be erased without breaking an earlier release's hash chain
 }
 
 // editCandidate is what a Subject keeps of an event that it may have to edit.
 type editCandidate struct {
-	position   eventstore.Position
-	kind       eventstore.Kind
+	position   domain.Position
+	kind       domain.Kind
 	channel    string
 	routingKey string
 	data       any
 	uneditable bool
-	repeats    []eventstore.Position // further events that need the same edits; see mergeAdvance
+	repeats    []domain.Position // further events that need the same edits; see mergeAdvance
 
-	ids, origins     []eventstore.MessageID
+	ids, origins     []domain.MessageID
 	hasContentType   bool // the event has a content type
 	hasHeaderOverlay bool // the event's message copies add headers to those of their originals
 }
 
 func candidateOf(e *wire.Event, sealed bool) *editCandidate {
-	c := &editCandidate{position: e.Position, kind: eventstore.Kind(e.Kind), channel: e.Channel, data: decodeJSON(e.Data), uneditable: sealed}
+	c := &editCandidate{position: e.Position, kind: domain.Kind(e.Kind), channel: e.Channel, data: decodeJSON(e.Data), uneditable: sealed}
 	if e.RoutingKey != nil {
 		c.routingKey = *e.RoutingKey
 	}
@@ -60,9 +61,9 @@ func candidateOf(e *wire.Event, sealed bool) *editCandidate {
 // events that refer to them, as log order does. Irrelevant or repeated events are harmless.
 type Subject struct {
 	selection          Selection
-	erasingNowByOrigin map[eventstore.MessageID]bool // true: the message is being erased now; false: an earlier erasure removed it
-	messages           map[eventstore.MessageID]*Message
-	editCandidates     map[eventstore.Position]*editCandidate
+	erasingNowByOrigin map[domain.MessageID]bool // true: the message is being erased now; false: an earlier erasure removed it
+	messages           map[domain.MessageID]*Message
+	editCandidates     map[domain.Position]*editCandidate
 	firstAdvances      map[advanceGroup]*editCandidate
 	channelNameByID    map[string]string // maps channel IDs to names, if the events identify channels by name
 	keysStillInUse     map[Key]bool
@@ -70,7 +71,7 @@ type Subject struct {
 	streamSeqsToErase  map[Key]bool // values of the Durable Streams header Stream-Seq to erase
 	schedules          scheduleTracker
 	dequeues           dequeueTracker
-	relatives          []eventstore.MessageID
+	relatives          []domain.MessageID
 
 	residueKeys   map[Key]bool // see Residue
 	residuePlaces []Place
@@ -81,16 +82,16 @@ type Subject struct {
 func NewSubject(selection Selection) *Subject {
 	return &Subject{
 		selection:          selection,
-		erasingNowByOrigin: map[eventstore.MessageID]bool{}, messages: map[eventstore.MessageID]*Message{},
-		editCandidates: map[eventstore.Position]*editCandidate{}, firstAdvances: map[advanceGroup]*editCandidate{}, channelNameByID: map[string]string{},
+		erasingNowByOrigin: map[domain.MessageID]bool{}, messages: map[domain.MessageID]*Message{},
+		editCandidates: map[domain.Position]*editCandidate{}, firstAdvances: map[advanceGroup]*editCandidate{}, channelNameByID: map[string]string{},
 		keysStillInUse: map[Key]bool{}, producersToErase: map[Key]bool{}, streamSeqsToErase: map[Key]bool{}, residueKeys: map[Key]bool{},
-		schedules: scheduleTracker{nameByMessage: map[eventstore.Position]string{}, currentByName: map[string]*scheduleVersion{}, definitionsToErase: map[definition]bool{}},
+		schedules: scheduleTracker{nameByMessage: map[domain.Position]string{}, currentByName: map[string]*scheduleVersion{}, definitionsToErase: map[definition]bool{}},
 		dequeues:  dequeueTracker{deliveredErased: map[dequeueID]bool{}, recent: map[dequeueID][]*editCandidate{}},
 	}
 }
 
 // Add adds published messages, and returns those that are new.
-func (s *Subject) Add(ids ...eventstore.MessageID) (added []eventstore.MessageID) {
+func (s *Subject) Add(ids ...domain.MessageID) (added []domain.MessageID) {
 	for _, id := range ids {
 		if !s.erasingNowByOrigin[id] {
 			s.erasingNowByOrigin[id] = true
@@ -101,7 +102,7 @@ func (s *Subject) Add(ids ...eventstore.MessageID) (added []eventstore.MessageID
 }
 
 // ErasedBefore records that an earlier erasure has already removed these published messages.
-func (s *Subject) ErasedBefore(ids ...eventstore.MessageID) {
+func (s *Subject) ErasedBefore(ids ...domain.MessageID) {
 	for _, id := range ids {
 		if _, known := s.erasingNowByOrigin[id]; !known {
 			s.erasingNowByOrigin[id] = false
@@ -110,14 +111,14 @@ func (s *Subject) ErasedBefore(ids ...eventstore.MessageID) {
 }
 
 // Has reports whether a message or a copy is being erased.
-func (s *Subject) Has(id eventstore.MessageID) bool {
+func (s *Subject) Has(id domain.MessageID) bool {
 	return s.erasingNowByOrigin[id] || s.messages[id] != nil
 }
 
 // Learn records what an event holds about the messages being erased. sealed means that the event cannot be edited,
 // because an earlier release's hash chain covers it.
 func (s *Subject) Learn(e *wire.Event, sealed bool) {
-	kind := eventstore.Kind(e.Kind)
+	kind := domain.Kind(e.Kind)
 	if kind == eventstore.MessageDelivered {
 		s.trackDelivery(e, sealed)
 		return
@@ -152,12 +153,12 @@ func (s *Subject) Learn(e *wire.Event, sealed bool) {
 
 // Concerns reports whether an event may be relevant to the erasure, so that Learn would record it. It does not read
 // e.Data.
-func (s *Subject) Concerns(e *wire.Event) bool { return s.isRelevantEvent(eventstore.Kind(e.Kind), e) }
+func (s *Subject) Concerns(e *wire.Event) bool { return s.isRelevantEvent(domain.Kind(e.Kind), e) }
 
-func (s *Subject) isRelevantEvent(kind eventstore.Kind, e *wire.Event) bool {
+func (s *Subject) isRelevantEvent(kind domain.Kind, e *wire.Event) bool {
 	switch kind {
 	case eventstore.MessagePublished:
-		return s.erasingNowByOrigin[eventstore.MessageID(e.Position)]
+		return s.erasingNowByOrigin[domain.MessageID(e.Position)]
 	case eventstore.MessageCopied:
 		return slices.ContainsFunc(e.Origins, s.Has)
 	case eventstore.MessageDelivered:
@@ -171,7 +172,7 @@ func (s *Subject) isRelevantEvent(kind eventstore.Kind, e *wire.Event) bool {
 }
 
 // isFailure reports whether events of this kind carry a failure reason, or count towards the failure statistics.
-func isFailure(kind eventstore.Kind) bool {
+func isFailure(kind domain.Kind) bool {
 	row := kinds.Of(kind)
 	return row.Has(kinds.Fails) || (row.State != "" && row.Texts != nil)
 }
@@ -181,7 +182,7 @@ func (s *Subject) isReferencedBy(e *wire.Event) bool {
 	return slices.ContainsFunc(e.Messages, s.Has) || slices.ContainsFunc(e.Ranges, s.hasMessageInRange)
 }
 
-func (s *Subject) hasMessageInRange(ends [2]eventstore.MessageID) bool {
+func (s *Subject) hasMessageInRange(ends [2]domain.MessageID) bool {
 	for id := ends[0]; id <= ends[1]; id++ {
 		if s.Has(id) {
 			return true
@@ -234,8 +235,8 @@ func (s *Subject) Hold(k Key) { s.keysStillInUse[k] = true }
 func (s *Subject) Holds(k Key) bool { return s.keysStillInUse[k] }
 
 // Origins returns the published messages in ascending order.
-func (s *Subject) Origins() []eventstore.MessageID {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.erasingNowByOrigin)), func(id eventstore.MessageID) bool { return !s.erasingNowByOrigin[id] })
+func (s *Subject) Origins() []domain.MessageID {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.erasingNowByOrigin)), func(id domain.MessageID) bool { return !s.erasingNowByOrigin[id] })
 }
 
 // Messages returns the messages and their copies, as far as their events are known.
@@ -278,7 +279,7 @@ func (s *Subject) Producers() []Key {
 }
 
 // Failures returns the events in which the messages have failed.
-func (s *Subject) Failures() (positions []eventstore.Position) {
+func (s *Subject) Failures() (positions []domain.Position) {
 	for _, e := range s.editCandidates {
 		if isFailure(e.kind) {
 			positions = append(positions, e.position)
@@ -312,12 +313,12 @@ func isPseudonym(name string) bool { return strings.HasPrefix(name, pseudonymPre
 // Relatives returns the messages that Learn found to be tied to the erased ones by a correction (an edited redrive of a
 // dead letter): their corrections, and the originals that they correct. These have separate payloads with mostly the
 // same data, so the caller must add them to the erasure.
-func (s *Subject) Relatives() []eventstore.MessageID { return s.relatives }
+func (s *Subject) Relatives() []domain.MessageID { return s.relatives }
 
-func (s *Subject) trackRelatedMessages(kind eventstore.Kind, e *wire.Event) {
+func (s *Subject) trackRelatedMessages(kind domain.Kind, e *wire.Event) {
 	var field string
 	switch {
-	case kind == eventstore.MessagePublished && s.erasingNowByOrigin[eventstore.MessageID(e.Position)]:
+	case kind == eventstore.MessagePublished && s.erasingNowByOrigin[domain.MessageID(e.Position)]:
 		field = "correctedOrigin"
 	case kind == eventstore.MessageRedriven && slices.ContainsFunc(e.Messages, s.Has):
 		field = "correction"
@@ -325,6 +326,6 @@ func (s *Subject) trackRelatedMessages(kind eventstore.Kind, e *wire.Event) {
 		return
 	}
 	if id := asInteger(valueAtPath(decodeJSON(e.Data), field)); id > 0 {
-		s.relatives = append(s.relatives, eventstore.MessageID(id))
+		s.relatives = append(s.relatives, domain.MessageID(id))
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -26,7 +27,7 @@ const (
 
 // TracesOf returns the Traces of an event.
 func TracesOf(e *wire.Event) (t Traces) {
-	kind := eventstore.Kind(e.Kind)
+	kind := domain.Kind(e.Kind)
 	if e.RoutingKey != nil {
 		t.addKey(*e.RoutingKey)
 	} else if kind == eventstore.MessageCopied {

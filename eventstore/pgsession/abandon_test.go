@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
 	"leat/migrations/dbtest"
 )
@@ -63,7 +64,7 @@ func TestCommitsOutliveTheirCallers_System(t *testing.T) {
 			for range 8 {
 				err = leave(pool, insert, "SyncRep")
 			}
-			require.ErrorIs(t, eventstore.FromPg(err), &eventstore.Error{Code: eventstore.DatabaseUnavailable})
+			require.ErrorIs(t, eventstore.FromPg(err), &domain.Error{Code: domain.DatabaseUnavailable})
 			require.LessOrEqual(t, sessions("SyncRep"), 7, "one from the first second, half a pool, and the pool's earlier connections")
 			require.Equal(t, visible, text(t, pool, `select count(*)::text from public.numbers`))
 			_, err = pool.Exec(t.Context(), `select leat_core.durable_position(-1, true)`)

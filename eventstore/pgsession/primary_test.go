@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
 	"leat/migrations/dbtest"
 )
@@ -86,9 +87,9 @@ func TestRequestsLeaveAHungPrimary_System(t *testing.T) {
 	for range waiting {
 		err := <-failures
 		require.ErrorContains(t, err, "another server has become the primary")
-		var fault *eventstore.Error
+		var fault *domain.Error
 		require.ErrorAs(t, eventstore.FromPg(err), &fault)
-		require.Equal(t, eventstore.DatabaseUnavailable, fault.Code)
+		require.Equal(t, domain.DatabaseUnavailable, fault.Code)
 		require.True(t, fault.Uncertain)
 	}
 	<-waiting[0].PgConn().CleanupDone()

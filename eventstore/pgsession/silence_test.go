@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
 	"leat/eventstore/supervise"
 	"leat/migrations/dbtest"
@@ -98,9 +99,9 @@ func TestSilentConnectionsFail(t *testing.T) {
 				err := request(ctx, conn, func() { lose(proxy) })
 				require.NoError(t, ctx.Err())
 				require.ErrorContains(t, err, "went silent")
-				var fault *eventstore.Error
+				var fault *domain.Error
 				require.ErrorAs(t, eventstore.FromPg(err), &fault)
-				require.Equal(t, eventstore.DatabaseUnavailable, fault.Code)
+				require.Equal(t, domain.DatabaseUnavailable, fault.Code)
 				require.True(t, fault.Uncertain)
 			})
 		}

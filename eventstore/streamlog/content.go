@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // One range scan reads the original messages of copies if their positions span less than rangeScanSpanFactor times their
@@ -86,7 +86,7 @@ func (b *pageBuilder) fetchContent(ctx context.Context, conn *pgx.Conn) error {
 		contentType pgtype.DriverBytes
 		headers     []byte
 		payload     pgtype.DriverBytes
-		causes      []eventstore.MessageID
+		causes      []domain.MessageID
 	)
 	_, err = pgx.ForEachRow(rows, []any{&n, &contentType, &headers, &payload, &causes}, func() error {
 		if n != done+1 {

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/streamlog"
 	"leat/migrations/dbtest"
 	"leat/projections"
@@ -32,7 +33,7 @@ func TestStatements(t *testing.T) {
 type stream struct {
 	t       *testing.T
 	pool    *pgxpool.Pool
-	channel eventstore.ChannelID
+	channel domain.ChannelID
 }
 
 // partitioned returns a stream that shares many partitions of the log with another one.

@@ -15,7 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -33,44 +33,44 @@ const (
 
 // Cursor is a reading position in a stream. Only Read may move it.
 type Cursor struct {
-	Channel eventstore.ChannelID
-	Next    eventstore.Offset
+	Channel domain.ChannelID
+	Next    domain.Offset
 	Span    int64 // number of positions that the next page searches, which Read adapts; 0 is a default
 
 	// minRowOffset and position are lower bounds for the first offset and the log position of the event that holds the message
 	// at Next. A position of 0 means unknown.
-	minRowOffset   eventstore.Offset
-	minRowPosition eventstore.Position
+	minRowOffset   domain.Offset
+	minRowPosition domain.Position
 }
 
 // After tells the cursor which message precedes it. Positions increase with offsets, so Read can resume after that
 // message's event without a search. A copy is ignored, because its event may contain further messages.
-func (c *Cursor) After(m *eventstore.StreamMessage) {
+func (c *Cursor) After(m *domain.StreamMessage) {
 	if m != nil && m.Offset == c.Next-1 && m.MessageID == m.OriginMessageID {
 		c.minRowOffset = c.Next
-		c.minRowPosition = eventstore.Position(m.MessageID) + 1
+		c.minRowPosition = domain.Position(m.MessageID) + 1
 	}
 }
 
 // Page is the result of one read.
 type Page struct {
-	Messages []*eventstore.StreamMessage // consecutive messages, starting at the cursor
-	First    *eventstore.Offset          // the stream's first offset; nil if there are no rows or no stream
-	Bytes    int                         // the sum of the messages' Size
-	Batches  []Batch                     // the message.copied events that the page's copies come from, in order
+	Messages []*domain.StreamMessage // consecutive messages, starting at the cursor
+	First    *domain.Offset          // the stream's first offset; nil if there are no rows or no stream
+	Bytes    int                     // the sum of the messages' Size
+	Batches  []Batch                 // the message.copied events that the page's copies come from, in order
 }
 
 // Batch is one message.copied event, which holds several messages.
 type Batch struct {
-	Offset   eventstore.Offset // offset of the batch's first message
-	Position eventstore.Position
+	Offset   domain.Offset // offset of the batch's first message
+	Position domain.Position
 	At       time.Time
 }
 
 // Read reads messages from the cursor up to an offset, and moves the cursor. The page ends once its payloads and
 // headers reach about the byte limit, and may end earlier. It is empty if the next message's event is not visible yet.
 // If the size allows, a batch of copies is read whole, so that its arrays are fetched only once.
-func (c *Cursor) Read(ctx context.Context, conn *pgx.Conn, below eventstore.Offset, bytes int) (p Page, err error) {
+func (c *Cursor) Read(ctx context.Context, conn *pgx.Conn, below domain.Offset, bytes int) (p Page, err error) {
 	if conn.PgConn().TxStatus() == 'I' { // the planner settings must not leak into a transaction of the caller
 		p, err = readActivePartitions(ctx, conn, c, below, bytes)
 		if err != nil || len(p.Messages) > 0 {
@@ -97,8 +97,8 @@ func (c *Cursor) Read(ctx context.Context, conn *pgx.Conn, below eventstore.Offs
 // offsetLocation is the row of a stream that contains an offset, or the last row before it.
 type offsetLocation struct {
 	found    bool
-	offset   eventstore.Offset // offset of the row's first message
-	position eventstore.Position
+	offset   domain.Offset // offset of the row's first message
+	position domain.Position
 	at       time.Time
 }
 
@@ -115,7 +115,7 @@ select e.stream_offset,
        e.at
 from leat_core.stream_event($1, $2) e`
 
-func locate(ctx context.Context, conn *pgx.Conn, channel eventstore.ChannelID, n eventstore.Offset) (found offsetLocation, err error) {
+func locate(ctx context.Context, conn *pgx.Conn, channel domain.ChannelID, n domain.Offset) (found offsetLocation, err error) {
 	rows, err := conn.Query(ctx, locateSQL, channel, n)
 	if err != nil {
 		return offsetLocation{}, err
@@ -199,8 +199,8 @@ order by p.stream_offset`
 
 // streamRow is a row of pageSQL.
 type streamRow struct {
-	offset            eventstore.Offset
-	position          eventstore.Position
+	offset            domain.Offset
+	position          domain.Position
 	at                time.Time
 	routingKey        pgtype.DriverBytes // this slice and those below are valid until the next row is read
 	contentType       pgtype.DriverBytes
@@ -209,9 +209,9 @@ type streamRow struct {
 	ids               []int64
 	origins           []int64
 	routingKeysJSON   []byte
-	causes            []eventstore.MessageID
+	causes            []domain.MessageID
 	keyVersions       []int64
-	streamFirstOffset *eventstore.Offset
+	streamFirstOffset *domain.Offset
 }
 
 func (r *streamRow) scanTargets() []any {
@@ -222,7 +222,7 @@ func (r *streamRow) scanTargets() []any {
 }
 
 // readActivePartitions reads a page that begins in an active partition.
-func readActivePartitions(ctx context.Context, conn *pgx.Conn, c *Cursor, below eventstore.Offset, bytes int) (Page, error) {
+func readActivePartitions(ctx context.Context, conn *pgx.Conn, c *Cursor, below domain.Offset, bytes int) (Page, error) {
 	b := pageBuilder{cursor: *c, endOffset: below, maxBytes: bytes}
 	batch := &pgx.Batch{}
 	batch.Queue(cachedPlanSQL)
@@ -234,7 +234,7 @@ func readActivePartitions(ctx context.Context, conn *pgx.Conn, c *Cursor, below 
 }
 
 // readSpan reads a page from the positions that follow the cursor's.
-func readSpan(ctx context.Context, conn *pgx.Conn, c *Cursor, below eventstore.Offset, bytes int) (Page, error) {
+func readSpan(ctx context.Context, conn *pgx.Conn, c *Cursor, below domain.Offset, bytes int) (Page, error) {
 	if c.Span == 0 {
 		c.Span = initialSearchSpan
 	}
@@ -263,11 +263,11 @@ func (c *Cursor) adjustSearchSpan(rare bool) {
 // pageBuilder makes messages from rows.
 type pageBuilder struct {
 	cursor        Cursor // points after the last message added to the page
-	endOffset     eventstore.Offset
+	endOffset     domain.Offset
 	maxBytes      int // size limit for the page's payloads and headers
 	row           streamRow
 	page          Page
-	slab          []eventstore.StreamMessage
+	slab          []domain.StreamMessage
 	pendingCopies []pendingCopy // messages of the page without their content
 	stringCache   stringCache
 }
@@ -304,7 +304,7 @@ func (b *pageBuilder) addRow() error {
 	case r.ids != nil:
 		return b.addCopiedMessages()
 	case r.offset == b.cursor.Next && r.offset < b.endOffset:
-		m := b.appendMessage(r.offset, eventstore.MessageID(r.position))
+		m := b.appendMessage(r.offset, domain.MessageID(r.position))
 		m.OriginMessageID = m.MessageID
 		m.RoutingKey = b.stringCache.key(r.routingKey)
 		m.ContentType = b.stringCache.contentType(r.contentType)
@@ -331,17 +331,17 @@ func (b *pageBuilder) addCopiedMessages() error {
 			return err
 		}
 	}
-	end := r.offset + eventstore.Offset(len(r.ids))
+	end := r.offset + domain.Offset(len(r.ids))
 	if r.offset > b.cursor.Next || end <= b.cursor.Next {
 		return nil
 	}
 	b.page.Batches = append(b.page.Batches, Batch{r.offset, r.position, r.at})
 	for b.cursor.Next < min(end, b.endOffset) {
 		i := int(b.cursor.Next - r.offset)
-		m := b.appendMessage(b.cursor.Next, eventstore.MessageID(r.ids[i]))
+		m := b.appendMessage(b.cursor.Next, domain.MessageID(r.ids[i]))
 		m.OriginMessageID = m.MessageID
 		if i < len(r.origins) {
-			m.OriginMessageID = eventstore.MessageID(r.origins[i])
+			m.OriginMessageID = domain.MessageID(r.origins[i])
 		}
 		m.RoutingKey = b.stringCache.key(r.routingKey)
 		if i < len(keys) {
@@ -355,9 +355,9 @@ func (b *pageBuilder) addCopiedMessages() error {
 }
 
 // appendMessage appends a message to the page.
-func (b *pageBuilder) appendMessage(offset eventstore.Offset, id eventstore.MessageID) *eventstore.StreamMessage {
+func (b *pageBuilder) appendMessage(offset domain.Offset, id domain.MessageID) *domain.StreamMessage {
 	if len(b.slab) == 0 {
-		b.slab = make([]eventstore.StreamMessage, min(messagesPerSlab, max(1, int(b.endOffset-offset))))
+		b.slab = make([]domain.StreamMessage, min(messagesPerSlab, max(1, int(b.endOffset-offset))))
 	}
 	m := &b.slab[0]
 	b.slab = b.slab[1:]

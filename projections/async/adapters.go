@@ -8,7 +8,7 @@ import (
 	wsql "github.com/ThreeDotsLabs/watermill-sql/v4/pkg/sql"
 	"github.com/ThreeDotsLabs/watermill/message"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // batch is a range of the log that one transaction handles, for all generations at the same
@@ -16,7 +16,7 @@ import (
 // published message, and a watermill message for each row would cost more than the work
 // itself.
 type batch struct {
-	after, upTo, settled eventstore.Position
+	after, upTo, settled domain.Position
 	targets              []*targetProjection
 }
 
@@ -24,8 +24,8 @@ type batch struct {
 type targetProjection struct {
 	Projection
 	generation int
-	appliedTo  eventstore.Position // the last log position that this generation of the projection has applied
-	applyErr   error               // the error from the first event after position done
+	appliedTo  domain.Position // the last log position that this generation of the projection has applied
+	applyErr   error           // the error from the first event after position done
 }
 
 // batchOutcome is what the runner learns from one transaction of the subscriber.
@@ -164,7 +164,7 @@ func (b *batch) checkpointArgs() []any {
 	var (
 		names       []string
 		generations []int
-		done        []eventstore.Position
+		done        []domain.Position
 	)
 	for _, t := range b.targets {
 		names = append(names, t.Name())

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const lockProjectionSQL = `-- async.lockProjection
@@ -110,12 +111,12 @@ func (s *Service) Rebuild(ctx context.Context, name, actor string, force bool) (
 	if p == nil {
 		return false, notFound(name)
 	}
-	var begins *eventstore.Position
+	var begins *domain.Position
 	if err := s.cfg.Pool.QueryRow(ctx, gaplessLogStartSQL).Scan(&begins); err != nil {
 		return false, fmt.Errorf("rebuild projection %s: %w", name, eventstore.FromPg(err))
 	}
 	if begins != nil && !force {
-		e := eventstore.NewError(eventstore.EventsGone, "The log is complete only from position %d on: "+
+		e := domain.NewError(domain.EventsGone, "The log is complete only from position %d on: "+
 			"a rebuild of %s would lose its earlier data. Force the rebuild to accept this.", *begins, name)
 		e.First = *begins
 		return false, e
@@ -147,6 +148,6 @@ func (s *Service) updateProjection(ctx context.Context, what, name, sql string, 
 	return changed, nil
 }
 
-func notFound(name string) *eventstore.Error {
-	return eventstore.NewError(eventstore.ProjectionNotFound, "There is no projection %q.", name)
+func notFound(name string) *domain.Error {
+	return domain.NewError(domain.ProjectionNotFound, "There is no projection %q.", name)
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // The lock keeps the projection from concurrently counting the unerased version of an event.
@@ -54,21 +54,21 @@ group by 2, 3, 4` + failingKeysOnConflictSQL
 
 // ErasedFailures says what an erasure changes for the projection Failures.
 type ErasedFailures struct {
-	Events     []eventstore.Position  // failure events of the erased messages
-	Dropped    []eventstore.MessageID // erased messages that are no longer in the log
-	RoutingKey *string                // a key whose messages are all erased
-	Channels   []eventstore.ChannelID // the channels to which RoutingKey applies; nil: all
+	Events     []domain.Position  // failure events of the erased messages
+	Dropped    []domain.MessageID // erased messages that are no longer in the log
+	RoutingKey *string            // a key whose messages are all erased
+	Channels   []domain.ChannelID // the channels to which RoutingKey applies; nil: all
 }
 
 // failingKeyID names a row of leat.failing_keys.
 type failingKeyID struct {
-	Channel     eventstore.ChannelID
+	Channel     domain.ChannelID
 	Key, Reason string
 }
 
 func columnArraysOf(rows []failingKeyID) []any {
 	var (
-		channels      []eventstore.ChannelID
+		channels      []domain.ChannelID
 		keys, reasons []string
 	)
 	for _, r := range rows {
@@ -84,7 +84,7 @@ type failureContribution struct {
 	failingKeyID
 	Failures, Dead int64
 	First, Last    time.Time
-	Message        eventstore.MessageID
+	Message        domain.MessageID
 }
 
 // failureRecount updates one generation of the projection for an erasure.
@@ -155,7 +155,7 @@ func (r *failureRecount) readBeforeErasure(ctx context.Context) (err error) {
 	if err != nil || shared == nil {
 		return err
 	}
-	events := append([]eventstore.Position{}, r.Events...) // an empty array, never null
+	events := append([]domain.Position{}, r.Events...) // an empty array, never null
 	rows, _ = r.tx.Query(ctx, otherContributionsSQL, append([]any{r.generation, 0, r.checkpoint, events}, columnArraysOf(shared)...)...)
 	r.otherContributions, err = pgx.CollectRows(rows, pgx.RowToStructByPos[failureContribution])
 	return err

@@ -8,12 +8,13 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // publishGroup are messages of one channel that were published at the same time, usually in
 // one call.
 type publishGroup struct {
-	Channel eventstore.ChannelID
+	Channel domain.ChannelID
 	At      time.Time
 	Start   time.Time // when the messages become deliverable
 	Count   int64
@@ -41,11 +42,11 @@ from (
 // nonPublishEvent is any message event other than a publish, or a channel deletion. A corrupt event is read without IDs
 // instead of failing, because some projections do not need them.
 type nonPublishEvent struct {
-	Position eventstore.Position
+	Position domain.Position
 	At       time.Time
 	Start    time.Time // for copies: when they become deliverable
-	Kind     eventstore.Kind
-	Channel  eventstore.ChannelID
+	Kind     domain.Kind
+	Channel  domain.ChannelID
 	Actor    string
 	Reason   string // why the messages were dead-lettered or purged; "correction" for a redrive that is one
 	Queue    bool   // false for a stream
@@ -85,7 +86,7 @@ order by e.position`
 // rangeEvents are the events of messages in a range of the log. A message is published before
 // anything else happens to it. So the publishes of a range can be handled first.
 type rangeEvents struct {
-	after, upTo eventstore.Position
+	after, upTo domain.Position
 	publishes   []publishGroup
 	otherEvents []nonPublishEvent
 }

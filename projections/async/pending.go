@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // idsPerBlock is how many neighbouring message ids share a row. Larger blocks would make rows
@@ -23,7 +23,7 @@ type pendingMessage struct {
 
 // blockKey is the key of a row of leat.pending_messages.
 type blockKey struct {
-	channel eventstore.ChannelID
+	channel domain.ChannelID
 	block   int64
 }
 
@@ -37,13 +37,13 @@ type pendingBlock struct {
 // the messages still in a queue within a range of idsPerBlock ids, for depth and latency statistics.
 type pendingBlocks map[blockKey]*pendingBlock
 
-func blockKeyOf(channel eventstore.ChannelID, id int64) blockKey {
+func blockKeyOf(channel domain.ChannelID, id int64) blockKey {
 	return blockKey{channel, id / idsPerBlock}
 }
 
 // markForLoad marks the leat.pending_messages row that covers a message for loading, by adding an empty placeholder to the
 // cache.
-func (p pendingBlocks) markForLoad(channel eventstore.ChannelID, id int64) {
+func (p pendingBlocks) markForLoad(channel domain.ChannelID, id int64) {
 	key := blockKeyOf(channel, id)
 	if p[key] == nil {
 		p[key] = &pendingBlock{entries: map[int64]pendingMessage{}}
@@ -51,7 +51,7 @@ func (p pendingBlocks) markForLoad(channel eventstore.ChannelID, id int64) {
 }
 
 // put adds a message, or replaces what is known of it. It records the change of the queue depth in m.
-func (p pendingBlocks) put(m *minuteStats, channel eventstore.ChannelID, id int64, e pendingMessage) {
+func (p pendingBlocks) put(m *minuteStats, channel domain.ChannelID, id int64, e pendingMessage) {
 	b := p[blockKeyOf(channel, id)]
 	if old, ok := b.entries[id]; ok {
 		m.adjustDepth(old, -1)
@@ -63,7 +63,7 @@ func (p pendingBlocks) put(m *minuteStats, channel eventstore.ChannelID, id int6
 
 // setDead marks a message as dead-lettered or recovered. It creates the entry if there is none, as for a message that is
 // dead-lettered after expiring.
-func (p pendingBlocks) setDead(m *minuteStats, channel eventstore.ChannelID, id int64, dead bool) {
+func (p pendingBlocks) setDead(m *minuteStats, channel domain.ChannelID, id int64, dead bool) {
 	e := p[blockKeyOf(channel, id)].entries[id]
 	e.dead = dead
 	e.leasedAtMicros = 0
@@ -71,7 +71,7 @@ func (p pendingBlocks) setDead(m *minuteStats, channel eventstore.ChannelID, id 
 }
 
 // setDueTime updates a waiting message's due time. If it was already due, its latency still counts from the old time.
-func (p pendingBlocks) setDueTime(channel eventstore.ChannelID, id, due, now int64) {
+func (p pendingBlocks) setDueTime(channel domain.ChannelID, id, due, now int64) {
 	b := p[blockKeyOf(channel, id)]
 	e, ok := b.entries[id]
 	if !ok {
@@ -87,7 +87,7 @@ func (p pendingBlocks) setDueTime(channel eventstore.ChannelID, id, due, now int
 
 // recordDelivery records a delivery of a message. It returns the time at which the message began to wait, and whether this is
 // its first delivery.
-func (p pendingBlocks) recordDelivery(channel eventstore.ChannelID, id, now int64) (start int64, first bool) {
+func (p pendingBlocks) recordDelivery(channel domain.ChannelID, id, now int64) (start int64, first bool) {
 	b := p[blockKeyOf(channel, id)]
 	e, ok := b.entries[id]
 	if !ok {
@@ -102,7 +102,7 @@ func (p pendingBlocks) recordDelivery(channel eventstore.ChannelID, id, now int6
 }
 
 // remove removes a message, and returns what was known of it.
-func (p pendingBlocks) remove(m *minuteStats, channel eventstore.ChannelID, id int64) pendingMessage {
+func (p pendingBlocks) remove(m *minuteStats, channel domain.ChannelID, id int64) pendingMessage {
 	b := p[blockKeyOf(channel, id)]
 	e, ok := b.entries[id]
 	if ok {
@@ -114,7 +114,7 @@ func (p pendingBlocks) remove(m *minuteStats, channel eventstore.ChannelID, id i
 }
 
 // removeRange removes the messages from low to high. There may be millions of them.
-func (p pendingBlocks) removeRange(m *minuteStats, channel eventstore.ChannelID, low, high int64) {
+func (p pendingBlocks) removeRange(m *minuteStats, channel domain.ChannelID, low, high int64) {
 	for key, b := range p {
 		if key.channel != channel || key.block < low/idsPerBlock || key.block > high/idsPerBlock {
 			continue
@@ -133,7 +133,7 @@ func (p pendingBlocks) removeRange(m *minuteStats, channel eventstore.ChannelID,
 
 // removeChannel removes the loaded messages of a channel. A statement deletes its other
 // rows.
-func (p pendingBlocks) removeChannel(channel eventstore.ChannelID) {
+func (p pendingBlocks) removeChannel(channel domain.ChannelID) {
 	for key, b := range p {
 		if key.channel == channel {
 			clear(b.entries)

@@ -10,12 +10,13 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // applyUntilFailure applies a range of events, and returns the position reached. If the projection cannot handle an event, it
 // stops before that event and returns the cause in the "failed" result. A non-nil err is a temporary error, after which
 // nothing of the range may be committed.
-func (t *targetProjection) applyUntilFailure(ctx context.Context, tx pgx.Tx, all Range) (done eventstore.Position, failed, err error) {
+func (t *targetProjection) applyUntilFailure(ctx context.Context, tx pgx.Tx, all Range) (done domain.Position, failed, err error) {
 	if all.After >= all.UpTo {
 		return all.UpTo, nil, nil
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/projections/async"
 )
@@ -54,7 +55,7 @@ func rowsOf(t testing.TB, pool *pgxpool.Pool, name string) []row {
 }
 
 // recorded returns the data of all events of a kind.
-func recorded(t testing.TB, pool *pgxpool.Pool, kind eventstore.Kind) (list []map[string]any) {
+func recorded(t testing.TB, pool *pgxpool.Pool, kind domain.Kind) (list []map[string]any) {
 	t.Helper()
 	type record struct {
 		Actor string
@@ -201,11 +202,11 @@ func TestStopAndStart(t *testing.T) {
 	})
 
 	_, err = s.Stop(t.Context(), "nothing", "ann")
-	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.ProjectionNotFound})
+	require.ErrorIs(t, err, &domain.Error{Code: domain.ProjectionNotFound})
 	_, err = s.Start(t.Context(), "\x00", "ann")
-	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.ProjectionNotFound})
+	require.ErrorIs(t, err, &domain.Error{Code: domain.ProjectionNotFound})
 	_, err = s.Rebuild(t.Context(), "nothing", "ann", false)
-	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.ProjectionNotFound})
+	require.ErrorIs(t, err, &domain.Error{Code: domain.ProjectionNotFound})
 }
 
 // Events that have left the log cannot be counted again. So a rebuild that would lose their
@@ -217,9 +218,9 @@ func TestRebuildLosesNothingInSilence(t *testing.T) {
 	caughtUp(t, pool)
 	do(t, pool, `insert into leat.log_begin (first_position, event) values (7, 7)`)
 	_, err := s.Rebuild(t.Context(), "statistics", "ann", false)
-	var gone *eventstore.Error
+	var gone *domain.Error
 	require.ErrorAs(t, err, &gone)
-	require.Equal(t, eventstore.EventsGone, gone.Code)
+	require.Equal(t, domain.EventsGone, gone.Code)
 	require.EqualValues(t, 7, gone.First)
 	require.Empty(t, recorded(t, pool, eventstore.ProjectionRebuildStarted))
 	changed, err := s.Rebuild(t.Context(), "statistics", "ann", true)

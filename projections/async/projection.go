@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Projection is a view that follows the log. Several generations of a projection may exist
@@ -29,7 +29,7 @@ type Projection interface {
 // still add an event to it.
 type Range struct {
 	Generation  int
-	After, UpTo eventstore.Position
+	After, UpTo domain.Position
 
 	events *rangeEvents // events that were already read
 }

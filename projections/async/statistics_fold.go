@@ -5,11 +5,12 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // minuteKey is the key of a row of leat.channel_minutes.
 type minuteKey struct {
-	channel eventstore.ChannelID
+	channel domain.ChannelID
 	minute  int64 // minutes since 1970
 }
 
@@ -40,7 +41,7 @@ const (
 )
 
 // kinds: counted - message.published
-var counterByKind = map[eventstore.Kind]counterIndex{
+var counterByKind = map[domain.Kind]counterIndex{
 	eventstore.MessageCopied:       countCopied,
 	eventstore.MessageDelivered:    countDelivered,
 	eventstore.MessageAcked:        countAcked,
@@ -86,7 +87,7 @@ func (m *minuteStats) countOutcome(h *nonPublishEvent) {
 
 // blockRange is a range of one channel's message blocks (rows of leat.pending_messages).
 type blockRange struct {
-	channel   eventstore.ChannelID
+	channel   domain.ChannelID
 	low, high int64
 }
 
@@ -95,8 +96,8 @@ type statsAccumulator struct {
 	minutes           map[minuteKey]*minuteStats
 	totals            totalsByChannel
 	pending           pendingBlocks
-	blockRangesToLoad []blockRange           // ranges of leat.pending_messages rows to load, if they exist
-	deletedChannels   []eventstore.ChannelID // channels whose rows are deleted
+	blockRangesToLoad []blockRange       // ranges of leat.pending_messages rows to load, if they exist
+	deletedChannels   []domain.ChannelID // channels whose rows are deleted
 }
 
 // newStatsAccumulator finds the rows that a batch changes.
@@ -149,7 +150,7 @@ func (f *statsAccumulator) affectsPending(h *nonPublishEvent) bool {
 	}
 }
 
-func (f *statsAccumulator) ensureMinute(channel eventstore.ChannelID, at time.Time) *minuteStats {
+func (f *statsAccumulator) ensureMinute(channel domain.ChannelID, at time.Time) *minuteStats {
 	key := minuteKey{channel, at.Unix() / 60}
 	if f.minutes[key] == nil {
 		f.minutes[key] = &minuteStats{}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -48,7 +48,7 @@ func (f *statsAccumulator) load(ctx context.Context, tx pgx.Tx, generation int) 
 	return tx.SendBatch(ctx, queries).Close()
 }
 
-func (f *statsAccumulator) minuteKeys() (channels []eventstore.ChannelID, minutes []time.Time) {
+func (f *statsAccumulator) minuteKeys() (channels []domain.ChannelID, minutes []time.Time) {
 	for key := range f.minutes {
 		channels = append(channels, key.channel)
 		minutes = append(minutes, key.time())
@@ -58,7 +58,7 @@ func (f *statsAccumulator) minuteKeys() (channels []eventstore.ChannelID, minute
 
 func (k minuteKey) time() time.Time { return time.Unix(k.minute*60, 0).UTC() }
 
-func (f *statsAccumulator) blockKeys() (channels []eventstore.ChannelID, blocks []int64) {
+func (f *statsAccumulator) blockKeys() (channels []domain.ChannelID, blocks []int64) {
 	for key := range f.pending {
 		channels = append(channels, key.channel)
 		blocks = append(blocks, key.block)
@@ -176,7 +176,7 @@ func (f *statsAccumulator) save(ctx context.Context, tx pgx.Tx, generation int) 
 
 func (f *statsAccumulator) saveMinutes(queries *pgx.Batch, generation int) {
 	var (
-		channels []eventstore.ChannelID
+		channels []domain.ChannelID
 		minutes  []time.Time
 		counts   [numCounters][]int64
 		first    [][]byte
@@ -203,7 +203,7 @@ func (f *statsAccumulator) saveMinutes(queries *pgx.Batch, generation int) {
 }
 
 func (f *statsAccumulator) savePending(queries *pgx.Batch, generation int) {
-	var channels, emptyChannels []eventstore.ChannelID
+	var channels, emptyChannels []domain.ChannelID
 	var blocks, empty []int64
 	var data [][]byte
 	for key, b := range f.pending {

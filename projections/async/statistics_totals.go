@@ -7,12 +7,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // channelTotals is what a batch adds to a row of leat.channel_totals.
 type channelTotals struct {
-	Channel           eventstore.ChannelID    `json:"channel_id"`
+	Channel           domain.ChannelID        `json:"channel_id"`
 	Published         int64                   `json:"published"`
 	Delivered         int64                   `json:"delivered"`
 	Acked             int64                   `json:"acked"`
@@ -25,9 +25,9 @@ type channelTotals struct {
 }
 
 // totalsByChannel holds a batch's increments by channel.
-type totalsByChannel map[eventstore.ChannelID]*channelTotals
+type totalsByChannel map[domain.ChannelID]*channelTotals
 
-func (all totalsByChannel) forChannel(channel eventstore.ChannelID) *channelTotals {
+func (all totalsByChannel) forChannel(channel domain.ChannelID) *channelTotals {
 	if all[channel] == nil {
 		all[channel] = &channelTotals{Channel: channel, DeadLettered: map[string]int64{}, Processed: map[time.Duration]int64{}}
 	}

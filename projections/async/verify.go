@@ -9,13 +9,13 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Difference is a row of a projection that differs from the log. Either Log or View is nil.
 type Difference struct {
 	Projection string
-	Channel    eventstore.ChannelID
+	Channel    domain.ChannelID
 	Log, View  json.RawMessage
 }
 

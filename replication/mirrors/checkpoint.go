@@ -6,14 +6,14 @@ import (
 	"strings"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const saveTimeout = 5 * time.Second
 
 // checkpoint is a row of leat.mirror_checkpoints. It counts in stream offsets, or in log positions for a log mirror.
 type checkpoint struct {
-	epoch           eventstore.Position
+	epoch           domain.Position
 	rewindLimit     int64   // lowest position to which the mirror may rewind
 	nextToCopy      int64   // everything before this was copied to the target
 	endOffsets      []int64 // the target's end offsets when the checkpoint was saved; nil without one
@@ -25,10 +25,10 @@ type mirrorState struct {
 	startMode           string // earliest, latest or ""
 	nextToCopy          int64
 	nothingCopied       bool // the mirror has copied nothing yet
-	epoch               eventstore.Position
+	epoch               domain.Position
 	history             epochHistory
-	sourceStart         int64               // the source's first offset or position
-	lastRestorePosition eventstore.Position // the last log.restored event
+	sourceStart         int64           // the source's first offset or position
+	lastRestorePosition domain.Position // the last log.restored event
 	lastCheckpoint      checkpoint
 	ownsCheckpoint      bool // the checkpoint is from the mirror's current declaration, not an earlier one
 
@@ -39,13 +39,13 @@ type mirrorState struct {
 
 // epochHistory lists a source's epochs, oldest first, and the offset or position at which each begins.
 type epochHistory struct {
-	epochs []eventstore.Position
-	began  []eventstore.Offset
+	epochs []domain.Position
+	began  []domain.Offset
 }
 
 // epochOf returns the epoch in which a message was published. That is part of its ID at the target, which a later epoch
 // must not change: the target could not recognize a message that is sent again.
-func (h epochHistory) epochOf(offset eventstore.Offset) eventstore.Position {
+func (h epochHistory) epochOf(offset domain.Offset) domain.Position {
 	i := len(h.epochs) - 1
 	for i > 0 && h.began[i] > offset {
 		i--

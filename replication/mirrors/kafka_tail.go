@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // The timestamps with which ListOffsets asks for the ends of a partition.
@@ -55,13 +55,13 @@ func (k *kafkaTarget) inspectTail(ctx context.Context) (found targetTail, err er
 }
 
 // positionOf returns nil for a record that no mirror has written.
-func positionOf(r *kgo.Record) (at *eventstore.StreamPosition, log eventstore.LogID) {
+func positionOf(r *kgo.Record) (at *domain.StreamPosition, log domain.LogID) {
 	for _, h := range r.Headers {
 		switch h.Key {
 		case positionHeader:
 			at, _ = parsePosition(string(h.Value))
 		case logIDHeader:
-			log = eventstore.LogID(h.Value)
+			log = domain.LogID(h.Value)
 		}
 	}
 	return at, log

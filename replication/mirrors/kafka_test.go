@@ -19,7 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func fakeKafka(t *testing.T, options ...kfake.Opt) (*kfake.Cluster, Address) {
@@ -98,8 +98,8 @@ func TestKafkaRemembersTheLog(t *testing.T) {
 	defer to.close()
 	found, err := to.inspectTail(t.Context())
 	require.NoError(t, err)
-	for _, log := range []eventstore.LogID{"", "0123456789abcdef"} { // an earlier release names no log
-		last := message{logID: log, position: eventstore.StreamPosition{Epoch: 1, Offset: 7}, time: time.Now()}
+	for _, log := range []domain.LogID{"", "0123456789abcdef"} { // an earlier release names no log
+		last := message{logID: log, position: domain.StreamPosition{Epoch: 1, Offset: 7}, time: time.Now()}
 		_, err = to.write(t.Context(), []message{last}, found.endOffsets)
 		require.NoError(t, err)
 		found, err = to.inspectTail(t.Context())
@@ -292,7 +292,7 @@ func testUnansweredWrite(t *testing.T, key kmsg.Key, executed string) {
 	defer cancel()
 	messages := make([]message, 6)
 	for i := range messages {
-		messages[i] = message{position: eventstore.StreamPosition{Epoch: 1, Offset: eventstore.Offset(i)}, payload: []byte(strconv.Itoa(i)), time: time.Now()}
+		messages[i] = message{position: domain.StreamPosition{Epoch: 1, Offset: domain.Offset(i)}, payload: []byte(strconv.Itoa(i)), time: time.Now()}
 	}
 	connect := func() (target, targetTail) {
 		to, err := openKafka(ctx, address)

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -15,15 +15,15 @@ import (
 type Runner struct {
 	Pool   *pgxpool.Pool
 	Logger *slog.Logger
-	LogID  eventstore.LogID
+	LogID  domain.LogID
 	// Assigned lists the mirrors that this broker has to run now.
 	Assigned func(context.Context) ([]Mirror, error)
 	// Resolve turns the URL of a target into its address.
 	Resolve func(url string) (Address, error)
 	// Subscribe begins to read a stream.
-	Subscribe func(context.Context, eventstore.SubscribeRequest) (Subscription, error)
+	Subscribe func(context.Context, domain.SubscribeRequest) (Subscription, error)
 	// Follow begins to read the log.
-	Follow func(ctx context.Context, from eventstore.Position) (Log, error)
+	Follow func(ctx context.Context, from domain.Position) (Log, error)
 }
 
 // Mirror is the declaration of a mirror.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestSubject(t *testing.T) {
@@ -35,17 +35,17 @@ func TestHeaders(t *testing.T) {
 }
 
 // fixedBatch is a subscription that always returns the same messages.
-type fixedBatch []*eventstore.StreamMessage
+type fixedBatch []*domain.StreamMessage
 
-func (b fixedBatch) Next(context.Context, time.Duration) (eventstore.StreamBatch, error) {
-	return eventstore.StreamBatch{Messages: b}, nil
+func (b fixedBatch) Next(context.Context, time.Duration) (domain.StreamBatch, error) {
+	return domain.StreamBatch{Messages: b}, nil
 }
 
 func (fixedBatch) Close() {}
 
 func TestCopiesCarryCauses(t *testing.T) {
 	t.Parallel()
-	copies, _, err := streamSource{fixedBatch{{CausedBy: []eventstore.MessageID{17, 18}}, {}}, "s"}.next(t.Context())
+	copies, _, err := streamSource{fixedBatch{{CausedBy: []domain.MessageID{17, 18}}, {}}, "s"}.next(t.Context())
 	require.NoError(t, err)
 	caused, plain := copies[0].headers(isPassthroughHeader), copies[1].headers(isPassthroughHeader)
 	require.Contains(t, caused, header{"Leat-Caused-By", "17,18"})

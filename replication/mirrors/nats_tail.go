@@ -8,7 +8,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sync/errgroup"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -52,7 +52,7 @@ func (n *natsTarget) inspectTail(ctx context.Context) (found targetTail, err err
 			if found.lastPosition, err = parsePosition(m.Header.Get(positionHeader)); err == nil {
 				found.noMirroredMessages = false
 				found.lastMirroredSequence = sequence
-				found.logID = eventstore.LogID(m.Header.Get(logIDHeader))
+				found.logID = domain.LogID(m.Header.Get(logIDHeader))
 			} else if sequence == n.lastSequence {
 				return found, err
 			}
@@ -72,7 +72,7 @@ func (n *natsTarget) rewindBeforeForeignWrite(ctx context.Context, found *target
 	if err != nil {
 		return err
 	}
-	var last *eventstore.StreamPosition // last mirrored position; nil falls back to the checkpoint
+	var last *domain.StreamPosition // last mirrored position; nil falls back to the checkpoint
 	for _, m := range messages {
 		position, _ := parsePosition(m.Header.Get(positionHeader))
 		if position == nil {

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 var (
@@ -126,7 +126,7 @@ where m.name = $1`
 
 // clampAfterRestore checks a saved position against database restores. If a restore has ended the position's epoch, it clamps the
 // position to the end of the data that survived.
-func (w *worker) clampAfterRestore(ctx context.Context, epoch eventstore.Position, place int64) (next int64, err error) {
+func (w *worker) clampAfterRestore(ctx context.Context, epoch domain.Position, place int64) (next int64, err error) {
 	err = w.Pool.QueryRow(ctx, clampAfterRestoreSQL, w.Name, epoch, place).Scan(&next)
 	return next, err
 }

@@ -12,21 +12,21 @@ import (
 
 // Subscription reads a stream, as replication.Subscription does.
 type Subscription interface {
-	Next(ctx context.Context, idle time.Duration) (eventstore.StreamBatch, error)
+	Next(ctx context.Context, idle time.Duration) (domain.StreamBatch, error)
 	Close()
 }
 
 // Log reads the durable part of the log.
 type Log interface {
 	// Next waits up to idle for events. It returns them with the position before which it has read everything.
-	Next(ctx context.Context, idle time.Duration) (events []Event, next eventstore.Position, err error)
+	Next(ctx context.Context, idle time.Duration) (events []Event, next domain.Position, err error)
 }
 
 // Event is an event of the log, encoded for a target.
 type Event struct {
-	Position eventstore.Position
+	Position domain.Position
 	At       time.Time
-	Kind     eventstore.Kind
+	Kind     domain.Kind
 	Channel  string
 	JSON     []byte
 }
@@ -40,15 +40,15 @@ type source interface {
 
 func (w *worker) openSource(ctx context.Context, s mirrorState) (source, error) {
 	if w.Stream == "" {
-		log, err := w.Follow(ctx, eventstore.Position(w.progress.nextToCopy))
+		log, err := w.Follow(ctx, domain.Position(w.progress.nextToCopy))
 		return logSource{log, s.epoch, s.lastRestorePosition}, err
 	}
-	request := eventstore.SubscribeRequest{
+	request := domain.SubscribeRequest{
 		Stream: w.Stream, Actor: "mirror:" + w.Name,
-		Start: eventstore.Start{Kind: eventstore.StartOffset, Epoch: s.epoch, Offset: eventstore.Offset(w.progress.nextToCopy)},
+		Start: domain.Start{Kind: domain.StartOffset, Epoch: s.epoch, Offset: domain.Offset(w.progress.nextToCopy)},
 	}
 	subscription, err := w.Subscribe(ctx, request)
-	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Code == eventstore.OffsetAhead && e.Resume != nil {
+	if e, ok := errors.AsType[*domain.Error](err); ok && e.Code == domain.OffsetAhead && e.Resume != nil {
 		w.Logger.Error("the target of a mirror has messages that the stream has lost", "mirror", w.Name, "error", err)
 		request.Start.Offset = e.Resume.Offset
 		w.progress.nextToCopy = int64(e.Resume.Offset)
@@ -66,7 +66,7 @@ func (s streamSource) close() { s.Close() }
 
 func (s streamSource) next(ctx context.Context) ([]message, int64, error) {
 	batch, err := s.Next(ctx, saveInterval)
-	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Code == eventstore.StreamIsClosed && supervise.Sleep(ctx, saveInterval) {
+	if e, ok := errors.AsType[*domain.Error](err); ok && e.Code == domain.StreamIsClosed && supervise.Sleep(ctx, saveInterval) {
 		return nil, int64(e.Resume.Offset), nil // the target already has the whole stream
 	}
 	if err != nil {
@@ -75,7 +75,7 @@ func (s streamSource) next(ctx context.Context) ([]message, int64, error) {
 	messages := make([]message, len(batch.Messages))
 	for i, m := range batch.Messages {
 		messages[i] = message{
-			position: eventstore.StreamPosition{Epoch: batch.Next.Epoch, Offset: m.Offset},
+			position: domain.StreamPosition{Epoch: batch.Next.Epoch, Offset: m.Offset},
 			key:      m.RoutingKey, payload: m.Payload, time: m.PublishedAt, publisherHeaders: m.Headers,
 			mirrorHeaders: []header{
 				{"Content-Type", m.ContentType},
@@ -93,8 +93,8 @@ func (s streamSource) next(ctx context.Context) ([]message, int64, error) {
 
 type logSource struct {
 	Log
-	restoreEpoch        eventstore.Position
-	lastRestorePosition eventstore.Position // position of the last log.restored event
+	restoreEpoch        domain.Position
+	lastRestorePosition domain.Position // position of the last log.restored event
 }
 
 func (logSource) close() {}
@@ -107,7 +107,7 @@ func (s logSource) next(ctx context.Context) ([]message, int64, error) {
 			return nil, 0, errors.New("the database was restored: the mirror continues with the new epoch")
 		}
 		messages[i] = message{
-			position: eventstore.StreamPosition{Epoch: s.restoreEpoch, Offset: eventstore.Offset(e.Position)},
+			position: domain.StreamPosition{Epoch: s.restoreEpoch, Offset: domain.Offset(e.Position)},
 			key:      e.Channel, payload: e.JSON, time: e.At,
 			mirrorHeaders: []header{{"Content-Type", "application/json"}, {"Leat-Kind", string(e.Kind)}},
 		}

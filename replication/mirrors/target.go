@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Address names a stream of NATS JetStream, or a topic of Kafka.
@@ -37,8 +37,8 @@ func (a Address) currentPassword() string {
 
 // message is a stream message or log event, prepared for writing to a mirror's target.
 type message struct {
-	position         eventstore.StreamPosition // for an event, the offset is its position in the log
-	logID            eventstore.LogID
+	position         domain.StreamPosition // for an event, the offset is its position in the log
+	logID            domain.LogID
 	key              string
 	mirrorHeaders    []header        // the headers that the mirror adds
 	publisherHeaders json.RawMessage // the publisher's headers
@@ -68,10 +68,10 @@ type target interface {
 
 // targetTail describes the end of a target.
 type targetTail struct {
-	lastPosition       *eventstore.StreamPosition // source position of the last mirrored message; nil if unknown
-	logID              eventstore.LogID           // the log of that message; "" if unknown, as for one that an earlier release wrote
-	endOffsets         []int64                    // end offsets by partition; expiry and purges do not lower them
-	noMirroredMessages bool                       // the last mirrored messages are gone, or there never were any
+	lastPosition       *domain.StreamPosition // source position of the last mirrored message; nil if unknown
+	logID              domain.LogID           // the log of that message; "" if unknown, as for one that an earlier release wrote
+	endOffsets         []int64                // end offsets by partition; expiry and purges do not lower them
+	noMirroredMessages bool                   // the last mirrored messages are gone, or there never were any
 
 	hasSequence          bool  // the target has one sequence for all messages, and reports a duplicate's number (NATS)
 	lastMirroredSequence int64 // sequence number of the last mirrored message, if hasSequence is set
@@ -95,17 +95,17 @@ var errForeignMessage = errors.New("the last message of the target is not of a m
 var errTargetHasOtherLog = errors.New("each mirror needs a target of its own")
 
 // parseID parses the result of message.id.
-func parseID(text string) (position *eventstore.StreamPosition, log eventstore.LogID, err error) {
+func parseID(text string) (position *domain.StreamPosition, log domain.LogID, err error) {
 	if first, rest, _ := strings.Cut(text, ":"); strings.Contains(rest, ":") {
-		log = eventstore.LogID(first)
+		log = domain.LogID(first)
 		text = rest
 	}
 	position, err = parsePosition(text)
 	return position, log, err
 }
 
-func parsePosition(text string) (*eventstore.StreamPosition, error) {
-	position, err := eventstore.ParseStreamPosition(text)
+func parsePosition(text string) (*domain.StreamPosition, error) {
+	position, err := domain.ParseStreamPosition(text)
 	if err != nil {
 		return nil, errForeignMessage
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/queries"
 )
@@ -236,7 +237,7 @@ func lostMessagesFix(p *eventstore.Point) string {
 	if len(p.Partitions) <= 1 {
 		return literal.ShellCommand("leat point reset", []string{p.Stream, p.Name}, "--from", "earliest")
 	}
-	lastLost := p.Next.Offset + eventstore.Offset(p.Lost) - 1
+	lastLost := p.Next.Offset + domain.Offset(p.Lost) - 1
 	return shellCommand("point commit", p.Stream, p.Name, lastLost.String()) +
 		" -- accepts the loss, and moves only the partitions that retention has overtaken. A projector's error says how to repair its read model"
 }

@@ -12,6 +12,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -157,7 +158,7 @@ func TestWorstFindingsComeFirst(t *testing.T) {
 func TestFixForLostMessagesRewindsNoPartition(t *testing.T) {
 	t.Parallel()
 	fix := func(partitions ...eventstore.PointPartition) string {
-		s := State{Points: []eventstore.Point{{Stream: "s", Name: "p", Next: eventstore.StreamPosition{Offset: 3}, Lost: 8, Partitions: partitions}}}
+		s := State{Points: []eventstore.Point{{Stream: "s", Name: "p", Next: domain.StreamPosition{Offset: 3}, Lost: 8, Partitions: partitions}}}
 		return s.Firing("readers")[0].Findings[0].Fix
 	}
 	require.Equal(t, "leat point reset s p --from earliest", fix(eventstore.PointPartition{Next: 3}))

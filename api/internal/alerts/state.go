@@ -9,6 +9,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -45,7 +46,7 @@ func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error)
 	if partial {
 		backlogs = q.BacklogFronts
 	}
-	if s.Queues, errs[0] = backlogs(ctx, Recent); errors.Is(errs[0], &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
+	if s.Queues, errs[0] = backlogs(ctx, Recent); errors.Is(errs[0], &domain.Error{Code: domain.ViewsRebuilding}) {
 		s.Rebuilding = errs[0]
 		errs[0] = nil
 	}

@@ -20,7 +20,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/priority"
 )
 
@@ -32,8 +32,8 @@ const (
 )
 
 // ErrExhausted is returned when the memory budget has no room for the requested bytes.
-var ErrExhausted = &eventstore.Error{
-	Code: eventstore.Overloaded, Index: -1, RetryAfter: time.Second,
+var ErrExhausted = &domain.Error{
+	Code: domain.Overloaded, Index: -1, RetryAfter: time.Second,
 	Message: "The broker's input budget is exhausted. Nothing of this request was stored; try again.",
 }
 

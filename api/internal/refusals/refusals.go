@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -57,14 +57,14 @@ func (l *Log) Problem(err error, path, id string, who ...slog.Attr) (*api.Proble
 
 // Items logs the refused items of a request that succeeded otherwise. code and detail belong to the
 // first refused item.
-func (l *Log) Items(n int, code eventstore.Code, detail, path, id string, who ...slog.Attr) {
+func (l *Log) Items(n int, code domain.Code, detail, path, id string, who ...slog.Attr) {
 	p := &api.Problem{Code: code, Detail: detail, Instance: path, RequestID: id}
 	l.refused.log(p, append(who, slog.Int("items", n)))
 }
 
 // withCause adds the underlying cause of an error, which is hidden from clients.
 func withCause(err error) error {
-	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Cause != nil {
+	if e, ok := errors.AsType[*domain.Error](err); ok && e.Cause != nil {
 		return fmt.Errorf("%w (%w)", err, e.Cause)
 	}
 	return err

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api/internal/refusals"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Logging is rate-limited, so a client that repeats a bad request neither fills the disk nor crowds out server errors.
@@ -21,10 +21,10 @@ func TestBound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		log := refusals.New(slog.New(slog.NewTextHandler(&out, nil)))
-		wrong := eventstore.NewError(eventstore.ChannelNotFound, "There is no channel %q.", "q")
+		wrong := domain.NewError(domain.ChannelNotFound, "There is no channel %q.", "q")
 		for range 50 {
 			_, _ = log.Problem(wrong, "/path", "the-id")
-			_, _ = log.Problem(eventstore.NewError(eventstore.DatabaseUnavailable, "Away."), "/path", "the-id")
+			_, _ = log.Problem(domain.NewError(domain.DatabaseUnavailable, "Away."), "/path", "the-id")
 		}
 		_, _ = log.Problem(errors.New("disk on fire"), "/path", "another")
 		time.Sleep(time.Minute) //nolint:forbidigo // of the bubble's clock

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Stream is an api.Streams with one stream.
@@ -17,9 +17,9 @@ type Stream struct {
 
 	mu            sync.Mutex
 	name          string
-	epoch         eventstore.Position
-	messages      []*eventstore.StreamMessage
-	offsetByPoint map[string]eventstore.Offset // next offset of each point
+	epoch         domain.Position
+	messages      []*domain.StreamMessage
+	offsetByPoint map[string]domain.Offset // next offset of each point
 	holderByPoint map[string]*Subscription
 	subs          map[*Subscription]struct{}
 	changed       chan struct{}
@@ -27,9 +27,9 @@ type Stream struct {
 }
 
 // New makes a stream.
-func New(name string, epoch eventstore.Position) *Stream {
+func New(name string, epoch domain.Position) *Stream {
 	return &Stream{
-		name: name, epoch: epoch, offsetByPoint: map[string]eventstore.Offset{}, holderByPoint: map[string]*Subscription{},
+		name: name, epoch: epoch, offsetByPoint: map[string]domain.Offset{}, holderByPoint: map[string]*Subscription{},
 		subs: map[*Subscription]struct{}{}, changed: make(chan struct{}),
 	}
 }
@@ -40,8 +40,8 @@ func (s *Stream) Publish(payloads ...string) {
 	defer s.mu.Unlock()
 	for _, payload := range payloads {
 		n := len(s.messages)
-		s.messages = append(s.messages, &eventstore.StreamMessage{
-			Offset: eventstore.Offset(n), MessageID: eventstore.MessageID(n + 1), OriginMessageID: eventstore.MessageID(n + 1),
+		s.messages = append(s.messages, &domain.StreamMessage{
+			Offset: domain.Offset(n), MessageID: domain.MessageID(n + 1), OriginMessageID: domain.MessageID(n + 1),
 			Payload: []byte(payload), ContentType: api.ContentJSON, PublishedAt: time.Now(),
 		})
 	}
@@ -59,7 +59,7 @@ func (s *Stream) End(reason error) {
 }
 
 // Assign gives all subscribers new partitions.
-func (s *Stream) Assign(leases ...eventstore.Lease) {
+func (s *Stream) Assign(leases ...domain.Lease) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for sub := range s.subs {
@@ -84,7 +84,7 @@ func (s *Stream) Subscribers() int {
 }
 
 // Committed returns the next offset of a point.
-func (s *Stream) Committed(point string) eventstore.Offset {
+func (s *Stream) Committed(point string) domain.Offset {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.offsetByPoint[point]
@@ -96,27 +96,27 @@ func (s *Stream) wake() {
 }
 
 // Subscribe begins a subscription.
-func (s *Stream) Subscribe(_ context.Context, r eventstore.SubscribeRequest) (api.Subscription, error) {
+func (s *Stream) Subscribe(_ context.Context, r domain.SubscribeRequest) (api.Subscription, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	end := eventstore.Offset(len(s.messages))
-	here := &eventstore.StreamPosition{Epoch: s.epoch, Offset: end}
+	end := domain.Offset(len(s.messages))
+	here := &domain.StreamPosition{Epoch: s.epoch, Offset: end}
 	switch {
 	case r.Stream != s.name:
-		return nil, eventstore.NewError(eventstore.ChannelNotFound, "There is no channel %q.", r.Stream)
+		return nil, domain.NewError(domain.ChannelNotFound, "There is no channel %q.", r.Stream)
 	case r.Start.Epoch != 0 && r.Start.Epoch != s.epoch:
-		return nil, &eventstore.Error{Code: eventstore.EpochChanged, Message: "The stream is another one.", Index: -1, Resume: here}
-	case r.Start.Kind == eventstore.StartOffset && r.Start.Offset > end:
-		return nil, &eventstore.Error{Code: eventstore.OffsetAhead, Message: "The offset is ahead.", Index: -1, Resume: here}
+		return nil, &domain.Error{Code: domain.EpochChanged, Message: "The stream is another one.", Index: -1, Resume: here}
+	case r.Start.Kind == domain.StartOffset && r.Start.Offset > end:
+		return nil, &domain.Error{Code: domain.OffsetAhead, Message: "The offset is ahead.", Index: -1, Resume: here}
 	}
 	sub := &Subscription{stream: s, request: r}
 	switch r.Start.Kind {
-	case eventstore.StartLatest, eventstore.StartTime:
+	case domain.StartLatest, domain.StartTime:
 		sub.nextOffset = end
-	case eventstore.StartOffset:
+	case domain.StartOffset:
 		sub.nextOffset = r.Start.Offset
 	}
-	at := eventstore.Subscribed{Stream: s.name, End: end, Point: r.Point, Member: r.Member}
+	at := domain.Subscribed{Stream: s.name, End: end, Point: r.Point, Member: r.Member}
 	if r.Point != "" {
 		if next, ok := s.offsetByPoint[r.Point]; ok {
 			sub.nextOffset = next
@@ -124,7 +124,7 @@ func (s *Stream) Subscribe(_ context.Context, r eventstore.SubscribeRequest) (ap
 		}
 		s.offsetByPoint[r.Point] = sub.nextOffset
 		if old := s.holderByPoint[r.Point]; old != nil {
-			old.endErr = eventstore.NewError(eventstore.PointTaken, "Another consumer reads with point %q now.", r.Point)
+			old.endErr = domain.NewError(domain.PointTaken, "Another consumer reads with point %q now.", r.Point)
 			s.wake()
 		}
 		s.holderByPoint[r.Point] = sub
@@ -133,7 +133,7 @@ func (s *Stream) Subscribe(_ context.Context, r eventstore.SubscribeRequest) (ap
 			at.Member = "somebody"
 		}
 	}
-	at.Next = eventstore.StreamPosition{Epoch: s.epoch, Offset: sub.nextOffset}
+	at.Next = domain.StreamPosition{Epoch: s.epoch, Offset: sub.nextOffset}
 	sub.firstUnacked = sub.nextOffset
 	sub.subscribed = at
 	s.subs[sub] = struct{}{}
@@ -143,27 +143,27 @@ func (s *Stream) Subscribe(_ context.Context, r eventstore.SubscribeRequest) (ap
 // Subscription is an api.Subscription.
 type Subscription struct {
 	stream            *Stream
-	request           eventstore.SubscribeRequest
-	subscribed        eventstore.Subscribed
-	nextOffset        eventstore.Offset
-	firstUnacked      eventstore.Offset // first offset that is not acknowledged
+	request           domain.SubscribeRequest
+	subscribed        domain.Subscribed
+	nextOffset        domain.Offset
+	firstUnacked      domain.Offset // first offset that is not acknowledged
 	endErr            error
 	autoCommits       bool
 	assignmentChanged bool
-	leases            []eventstore.Lease
+	leases            []domain.Lease
 }
 
 // Subscribed says where the subscription began.
-func (u *Subscription) Subscribed() eventstore.Subscribed { return u.subscribed }
+func (u *Subscription) Subscribed() domain.Subscribed { return u.subscribed }
 
 // Next returns at most 1000 messages.
-func (u *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore.StreamBatch, error) {
+func (u *Subscription) Next(ctx context.Context, idle time.Duration) (domain.StreamBatch, error) {
 	timer := time.NewTimer(idle)
 	defer timer.Stop()
 	for {
 		batch, ready, changed := u.takeBatch()
 		if u.endReason() != nil {
-			return eventstore.StreamBatch{}, u.endReason()
+			return domain.StreamBatch{}, u.endReason()
 		}
 		if ready {
 			return batch, nil
@@ -173,7 +173,7 @@ func (u *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore
 		case <-timer.C:
 			return batch, nil
 		case <-ctx.Done():
-			return eventstore.StreamBatch{}, ctx.Err()
+			return domain.StreamBatch{}, ctx.Err()
 		}
 	}
 }
@@ -184,13 +184,13 @@ func (u *Subscription) endReason() error {
 	return u.endErr
 }
 
-func (u *Subscription) takeBatch() (batch eventstore.StreamBatch, ready bool, changed chan struct{}) {
+func (u *Subscription) takeBatch() (batch domain.StreamBatch, ready bool, changed chan struct{}) {
 	u.stream.mu.Lock()
 	defer u.stream.mu.Unlock()
-	end := eventstore.Offset(len(u.stream.messages))
+	end := domain.Offset(len(u.stream.messages))
 	upto := min(end, u.nextOffset+1000)
 	if u.request.Window > 0 {
-		upto = min(upto, u.firstUnacked+eventstore.Offset(u.request.Window))
+		upto = min(upto, u.firstUnacked+domain.Offset(u.request.Window))
 	}
 	for ; u.nextOffset < upto; u.nextOffset++ {
 		batch.Messages = append(batch.Messages, u.stream.messages[u.nextOffset])
@@ -198,7 +198,7 @@ func (u *Subscription) takeBatch() (batch eventstore.StreamBatch, ready bool, ch
 	batch.Assigned = u.assignmentChanged
 	batch.Held = u.leases
 	u.assignmentChanged = false
-	batch.Next = eventstore.StreamPosition{Epoch: u.stream.epoch, Offset: u.nextOffset}
+	batch.Next = domain.StreamPosition{Epoch: u.stream.epoch, Offset: u.nextOffset}
 	batch.End = end
 	return batch, len(batch.Messages) > 0 || batch.Assigned, u.stream.changed
 }
@@ -210,13 +210,13 @@ func (u *Subscription) enableAutoCommit() {
 }
 
 // Ack frees space in the flow-control window. With auto-commit, it also moves the point.
-func (u *Subscription) Ack(_ eventstore.Lease, offset eventstore.Offset) error {
+func (u *Subscription) Ack(_ domain.Lease, offset domain.Offset) error {
 	u.stream.mu.Lock()
 	defer u.stream.mu.Unlock()
 	if offset >= u.nextOffset {
-		return &eventstore.Error{
-			Code: eventstore.OffsetAhead, Message: "Offset was not delivered.", Index: -1,
-			Resume: &eventstore.StreamPosition{Epoch: u.stream.epoch, Offset: u.nextOffset},
+		return &domain.Error{
+			Code: domain.OffsetAhead, Message: "Offset was not delivered.", Index: -1,
+			Resume: &domain.StreamPosition{Epoch: u.stream.epoch, Offset: u.nextOffset},
 		}
 	}
 	u.firstUnacked = max(u.firstUnacked, offset+1)
@@ -228,23 +228,23 @@ func (u *Subscription) Ack(_ eventstore.Lease, offset eventstore.Offset) error {
 }
 
 // Commit moves the point.
-func (u *Subscription) Commit(_ context.Context, by eventstore.Lease, last eventstore.StreamPosition) error {
+func (u *Subscription) Commit(_ context.Context, by domain.Lease, last domain.StreamPosition) error {
 	u.stream.mu.Lock()
 	failing := u.stream.commitErr
 	point := u.stream.offsetByPoint[u.request.Point]
-	resume := &eventstore.StreamPosition{Epoch: u.stream.epoch, Offset: point}
+	resume := &domain.StreamPosition{Epoch: u.stream.epoch, Offset: point}
 	u.stream.mu.Unlock()
 	switch {
 	case failing != nil:
 		return failing
 	case u.request.Point == "":
-		return eventstore.NewError(eventstore.PointNotFound, "The subscription has no point.")
+		return domain.NewError(domain.PointNotFound, "The subscription has no point.")
 	case u.endReason() != nil:
 		return u.endReason()
 	case last.Epoch != u.stream.epoch:
-		return &eventstore.Error{Code: eventstore.EpochChanged, Message: "That was another stream.", Index: -1, Resume: resume}
+		return &domain.Error{Code: domain.EpochChanged, Message: "That was another stream.", Index: -1, Resume: resume}
 	case last.Offset < point-1:
-		return &eventstore.Error{Code: eventstore.CommitBehind, Message: "The point is further on.", Index: -1, Resume: resume}
+		return &domain.Error{Code: domain.CommitBehind, Message: "The point is further on.", Index: -1, Resume: resume}
 	}
 	if err := u.Ack(by, last.Offset); err != nil {
 		return err
@@ -271,8 +271,8 @@ func (s *Stream) PublishKeys(keys ...string) {
 	defer s.mu.Unlock()
 	for _, key := range keys {
 		n := len(s.messages)
-		s.messages = append(s.messages, &eventstore.StreamMessage{
-			Offset: eventstore.Offset(n), MessageID: eventstore.MessageID(n + 1), OriginMessageID: eventstore.MessageID(n + 1),
+		s.messages = append(s.messages, &domain.StreamMessage{
+			Offset: domain.Offset(n), MessageID: domain.MessageID(n + 1), OriginMessageID: domain.MessageID(n + 1),
 			RoutingKey: key, Payload: []byte(`{}`), ContentType: api.ContentJSON, PublishedAt: time.Now(),
 		})
 	}
@@ -280,7 +280,7 @@ func (s *Stream) PublishKeys(keys ...string) {
 }
 
 // MovePoint sets a point, as a reset does.
-func (s *Stream) MovePoint(point string, next eventstore.Offset) {
+func (s *Stream) MovePoint(point string, next domain.Offset) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.offsetByPoint[point] = next

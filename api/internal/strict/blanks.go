@@ -6,7 +6,7 @@ import (
 
 	yaml "go.yaml.in/yaml/v4"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // unrestrictedIfBlank lists the configuration settings that lift a restriction if left blank, each with that consequence. In a
@@ -70,12 +70,12 @@ func isBlank(n *yaml.Node) bool {
 }
 
 // blankValueErrors returns an error for each blank YAML value that would lift a restriction, such as a link's filter.
-func blankValueErrors(root *yaml.Node) (faults []eventstore.Error) {
+func blankValueErrors(root *yaml.Node) (faults []domain.Error) {
 	for _, rule := range unrestrictedIfBlank {
 		(&yamlConverter{}).visit(root, rule.path, nil, func(names []string, parent []mappingEntry, m mappingEntry) {
 			if len(faults) < maxReportedErrors && isBlank(m.value) && (rule.harms == nil || rule.harms(parent, m)) {
-				faults = append(faults, eventstore.Error{
-					Code: eventstore.InvalidField, Index: -1, Line: m.key.Line, Field: truncateName(strings.Join(names, ".")),
+				faults = append(faults, domain.Error{
+					Code: domain.InvalidField, Index: -1, Line: m.key.Line, Field: truncateName(strings.Join(names, ".")),
 					Message: "is blank, so " + rule.meaning + `. Give it a value or remove it. A value that begins with # needs quotes, as in "#.paid"`,
 				})
 			}

@@ -9,7 +9,7 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/eventstore/spec"
 	"leat/eventstore/wire"
@@ -43,7 +43,7 @@ func optionsWith(more ...*json.Unmarshalers) json.Options {
 }
 
 // Decode reads a JSON object into the struct that v points to. The error is an
-// *eventstore.Error.
+// *domain.Error.
 func Decode(data []byte, v any) error {
 	with := requestOptions
 	if len(data) > maxItemsPerList && countCommas(data) >= maxItemsPerList { // count items only if needed: it is slow
@@ -65,14 +65,14 @@ func DecodeMessage(data []byte, v any) error {
 func decode(data []byte, v any, with json.Options) (at jsontext.Pointer, err error) {
 	data = literal.Text(data)
 	if !utf8.Valid(data) {
-		return "", eventstore.NewError(eventstore.InvalidRequest, "This is not UTF-8.")
+		return "", domain.NewError(domain.InvalidRequest, "This is not UTF-8.")
 	}
 	err = json.Unmarshal(data, v, with)
 	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
 		return syntax.JSONPointer, malformedJSONError(data, syntax)
 	}
 	if kind := jsontext.Value(data).Kind(); kind != jsontext.KindBeginObject {
-		return "", eventstore.NewError(eventstore.InvalidField, "A JSON object is needed, not %s.", describeJSONKind(kind))
+		return "", domain.NewError(domain.InvalidField, "A JSON object is needed, not %s.", describeJSONKind(kind))
 	}
 	if fault, ok := errors.AsType[*json.SemanticError](err); ok {
 		return fault.JSONPointer, typeMismatchError(data, fault)
@@ -108,7 +108,7 @@ func keepDefaultIfNull[T any](from *jsontext.Decoder, _ *T) error {
 
 // unmarshalMessageID is an unmarshal hook for message ids. It limits the length of id lists even where other list limits are
 // off, as when decoding a single message.
-func unmarshalMessageID(from *jsontext.Decoder, into *eventstore.MessageID) error {
+func unmarshalMessageID(from *jsontext.Decoder, into *domain.MessageID) error {
 	if _, n := from.StackIndex(from.StackDepth()); n >= maxItemsPerList {
 		return errTooManyItems
 	}

@@ -13,13 +13,13 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
 // validationError builds a validation error, deriving its field path and list index from the JSON pointer.
-func validationError(code eventstore.Code, at jsontext.Pointer, message string) *eventstore.Error {
-	e := &eventstore.Error{Code: code, Index: -1, Message: message}
+func validationError(code domain.Code, at jsontext.Pointer, message string) *domain.Error {
+	e := &domain.Error{Code: code, Index: -1, Message: message}
 	var names []string
 	for token := range at.Tokens() {
 		if n, err := strconv.Atoi(token); err == nil {
@@ -37,9 +37,9 @@ func validationError(code eventstore.Code, at jsontext.Pointer, message string) 
 func malformedJSONError(data []byte, syntax *jsontext.SyntacticError) error {
 	switch {
 	case errors.Is(syntax, jsontext.ErrDuplicateName):
-		return validationError(eventstore.InvalidRequest, syntax.JSONPointer, "is given twice")
+		return validationError(domain.InvalidRequest, syntax.JSONPointer, "is given twice")
 	case Valid(data):
-		return validationError(eventstore.InvalidField, syntax.JSONPointer, `has an escape of half a character: \uD800 to \uDFFF come in pairs`)
+		return validationError(domain.InvalidField, syntax.JSONPointer, `has an escape of half a character: \uD800 to \uDFFF come in pairs`)
 	default:
 		return NotJSON(data)
 	}
@@ -52,29 +52,29 @@ func NotJSON(data []byte) error {
 		fault = "it is not valid Unicode"
 	}
 	if line > 0 && bytes.ContainsRune(bytes.TrimRight(data, " \t\r\n"), '\n') {
-		return eventstore.NewError(eventstore.InvalidRequest, "This is not JSON (line %d): %s.", line, fault)
+		return domain.NewError(domain.InvalidRequest, "This is not JSON (line %d): %s.", line, fault)
 	}
-	return eventstore.NewError(eventstore.InvalidRequest, "This is not JSON: %s.", fault)
+	return domain.NewError(domain.InvalidRequest, "This is not JSON: %s.", fault)
 }
 
 // typeMismatchError makes the error for JSON that does not fit the Go type.
 func typeMismatchError(data []byte, err *json.SemanticError) error {
 	if errors.Is(err, errTooManyItems) {
-		return validationError(eventstore.BatchTooLarge, err.JSONPointer.Parent(), errTooManyItems.Error())
+		return validationError(domain.BatchTooLarge, err.JSONPointer.Parent(), errTooManyItems.Error())
 	}
 	if errors.Is(err, errTooManyValues) {
 		return errTooManyValues
 	}
 	if broken, ok := errors.AsType[userFacingError](err); ok {
-		return validationError(eventstore.InvalidField, err.JSONPointer, broken.Error())
+		return validationError(domain.InvalidField, err.JSONPointer, broken.Error())
 	}
 	if errors.Is(err, json.ErrUnknownName) {
 		name := truncateName(err.JSONPointer.LastToken())
-		e := validationError(eventstore.UnknownField, err.JSONPointer.Parent(), "is not a field here"+suggestFields(name, err.GoType))
+		e := validationError(domain.UnknownField, err.JSONPointer.Parent(), "is not a field here"+suggestFields(name, err.GoType))
 		e.Field = truncateName(strings.TrimPrefix(e.Field+"."+name, "."))
 		return e
 	}
-	return validationError(eventstore.InvalidField, err.JSONPointer, acceptedValues(data, err))
+	return validationError(domain.InvalidField, err.JSONPointer, acceptedValues(data, err))
 }
 
 // acceptedValues describes the values that a field accepts, for an error message.

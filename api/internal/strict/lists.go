@@ -8,7 +8,7 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Limits of lists. They do not apply within raw values, which are not decoded.
@@ -19,12 +19,12 @@ const (
 )
 
 // ErrTooManyMessages is the error for the message after MaxMessages.
-var ErrTooManyMessages = eventstore.NewError(eventstore.BatchTooLarge,
+var ErrTooManyMessages = domain.NewError(domain.BatchTooLarge,
 	"The request holds more than %d messages. Send several requests.", MaxMessages)
 
 var (
 	errTooManyItems  = fmt.Errorf("has more than %d items", maxItemsPerList)
-	errTooManyValues = eventstore.NewError(eventstore.BatchTooLarge, "The request has more than %d values. Send several requests.", maxItemsPerRequest)
+	errTooManyValues = domain.NewError(domain.BatchTooLarge, "The request has more than %d values. Send several requests.", maxItemsPerRequest)
 )
 
 // checkItemLimit stops the decoder at the first item beyond the limit.

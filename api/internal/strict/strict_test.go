@@ -12,7 +12,7 @@ import (
 
 	"leat/api"
 	"leat/api/internal/strict"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/migrations/fuzztest"
 )
@@ -58,36 +58,36 @@ func TestRefuse(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		text  string
-		code  eventstore.Code
+		code  domain.Code
 		field string
 	}{
-		{``, eventstore.InvalidRequest, ""},
-		{`{`, eventstore.InvalidRequest, ""},
-		{`{}{}`, eventstore.InvalidRequest, ""},
-		{"{\"text\":\"\xc3\"}", eventstore.InvalidRequest, ""},
-		{strings.Repeat(`{"raw":`, 20_000), eventstore.InvalidRequest, ""},
-		{`[]`, eventstore.InvalidField, ""},
-		{`{"Text":""}`, eventstore.UnknownField, "Text"},
-		{`{"inner":{"nam":""}}`, eventstore.UnknownField, "inner.nam"},
-		{`{"text":"","text":""}`, eventstore.InvalidRequest, "text"},
-		{`{"text":"","te\u0078t":""}`, eventstore.InvalidRequest, "text"},
-		{`{"text":"\udd11"}`, eventstore.InvalidField, "text"},
-		{`{"text":"\\ufffd\ud83d"}`, eventstore.InvalidField, "text"},
-		{`{"number":1e2}`, eventstore.InvalidField, "number"},
-		{`{"number":9223372036854775808}`, eventstore.InvalidField, "number"},
-		{`{"number":true}`, eventstore.InvalidField, "number"},
-		{`{"float":1e400}`, eventstore.InvalidField, "float"},
-		{`{"float":"1"}`, eventstore.InvalidField, "float"},
-		{`{"flag":"true"}`, eventstore.InvalidField, "flag"},
-		{`{"bytes":"AA\nE="}`, eventstore.InvalidField, "bytes"},
-		{`{"bytes":[1]}`, eventstore.InvalidField, "bytes"},
-		{`{"wait":"soon"}`, eventstore.InvalidField, "wait"},
-		{`{"at":"01/02/2030"}`, eventstore.InvalidField, "at"},
-		{`{"inner":[]}`, eventstore.InvalidField, "inner"},
-		{`{"inner":{"list":{}}}`, eventstore.InvalidField, "inner.list"},
+		{``, domain.InvalidRequest, ""},
+		{`{`, domain.InvalidRequest, ""},
+		{`{}{}`, domain.InvalidRequest, ""},
+		{"{\"text\":\"\xc3\"}", domain.InvalidRequest, ""},
+		{strings.Repeat(`{"raw":`, 20_000), domain.InvalidRequest, ""},
+		{`[]`, domain.InvalidField, ""},
+		{`{"Text":""}`, domain.UnknownField, "Text"},
+		{`{"inner":{"nam":""}}`, domain.UnknownField, "inner.nam"},
+		{`{"text":"","text":""}`, domain.InvalidRequest, "text"},
+		{`{"text":"","te\u0078t":""}`, domain.InvalidRequest, "text"},
+		{`{"text":"\udd11"}`, domain.InvalidField, "text"},
+		{`{"text":"\\ufffd\ud83d"}`, domain.InvalidField, "text"},
+		{`{"number":1e2}`, domain.InvalidField, "number"},
+		{`{"number":9223372036854775808}`, domain.InvalidField, "number"},
+		{`{"number":true}`, domain.InvalidField, "number"},
+		{`{"float":1e400}`, domain.InvalidField, "float"},
+		{`{"float":"1"}`, domain.InvalidField, "float"},
+		{`{"flag":"true"}`, domain.InvalidField, "flag"},
+		{`{"bytes":"AA\nE="}`, domain.InvalidField, "bytes"},
+		{`{"bytes":[1]}`, domain.InvalidField, "bytes"},
+		{`{"wait":"soon"}`, domain.InvalidField, "wait"},
+		{`{"at":"01/02/2030"}`, domain.InvalidField, "at"},
+		{`{"inner":[]}`, domain.InvalidField, "inner"},
+		{`{"inner":{"list":{}}}`, domain.InvalidField, "inner.list"},
 	} {
 		err := strict.Decode([]byte(test.text), &outer{})
-		e, ok := errors.AsType[*eventstore.Error](err)
+		e, ok := errors.AsType[*domain.Error](err)
 		require.True(t, ok, "%.60s: %v", test.text, err)
 		require.Equal(t, test.code, e.Code, "%.60s: %v", test.text, err)
 		require.Equal(t, test.field, e.Field, "%.60s: %v", test.text, err)
@@ -115,7 +115,7 @@ func FuzzDecode(f *testing.F) {
 	f.Fuzz(fuzztest.Mutating(func(t *testing.T, data []byte) {
 		var got, want outer
 		if err := strict.Decode(data, &got); err != nil {
-			if _, ok := errors.AsType[*eventstore.Error](err); !ok {
+			if _, ok := errors.AsType[*domain.Error](err); !ok {
 				t.Fatalf("not a refusal: %v", err)
 			}
 			return
@@ -141,7 +141,7 @@ func TestNestedListsAreLimitedTogether(t *testing.T) {
 		Lists [][]int `json:"lists"`
 	}
 	err := strict.Decode([]byte(`{"lists":[`+strings.Repeat(list+",", 40)+list+`]}`), &request)
-	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.BatchTooLarge})
+	require.ErrorIs(t, err, &domain.Error{Code: domain.BatchTooLarge})
 	require.Less(t, len(request.Lists), 30, "the rest is not read")
 }
 
@@ -151,9 +151,9 @@ func TestNotJSONSaysWhereAndWhat(t *testing.T) {
 		"{\"payload\" 1}\n":    `This is not JSON: invalid character '1' after object name (expecting ':'), in column 12.`,
 		"{\n\"payload\":[1,]}": "This is not JSON (line 2): remove the comma before the ] in column 14.",
 	} {
-		fault, ok := errors.AsType[*eventstore.Error](strict.Decode([]byte(body), new(api.Message)))
+		fault, ok := errors.AsType[*domain.Error](strict.Decode([]byte(body), new(api.Message)))
 		require.True(t, ok)
-		require.Equal(t, eventstore.InvalidRequest, fault.Code)
+		require.Equal(t, domain.InvalidRequest, fault.Code)
 		require.Equal(t, want, fault.Message)
 	}
 }

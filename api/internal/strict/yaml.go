@@ -12,7 +12,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 	yaml "go.yaml.in/yaml/v4"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -57,7 +57,7 @@ func DecodeYAML[T any](data []byte) (v T, err error) {
 		}
 	}
 	if countStructuralChars(data) > maxStructuralChars {
-		return v, eventstore.NewError(eventstore.PayloadTooLarge, "The file has more than %d values.", maxStructuralChars)
+		return v, domain.NewError(domain.PayloadTooLarge, "The file has more than %d values.", maxStructuralChars)
 	}
 	var file yaml.Node
 	if err := yaml.Load(data, &file); err != nil {
@@ -86,23 +86,23 @@ func fillBlankSections(root *yaml.Node, t reflect.Type) {
 
 func decodeNodes[T any](file *yaml.Node) (v T, err error) {
 	t := yamlConverter{invalid: map[*yaml.Node]bool{}}
-	var faults []eventstore.Error
+	var faults []domain.Error
 	for total := 0; len(faults) < maxReportedErrors && total < maxConversionSteps; total += t.steps + len(t.output)/16 {
 		t.output = t.output[:0]
 		t.steps = 0
 		t.write(file.Content[0], 0)
 		if t.exceedsLimits() {
-			return v, eventstore.NewError(eventstore.InvalidRequest,
+			return v, domain.NewError(domain.InvalidRequest,
 				"With its aliases expanded, the file exceeds %d levels, %d nodes or %d MiB.", maxNestingDepth, maxConversionSteps, maxJSONBytes>>20)
 		}
 		var fresh T
 		at, err := decode(t.output, &fresh, fileOptions)
-		fault, ok := errors.AsType[*eventstore.Error](err)
+		fault, ok := errors.AsType[*domain.Error](err)
 		if !ok {
 			v = fresh
 			break
 		}
-		if fault.Code == eventstore.BatchTooLarge {
+		if fault.Code == domain.BatchTooLarge {
 			return v, fault
 		}
 		found := t.locatePointer(file.Content[0], at)

@@ -9,7 +9,7 @@ import (
 
 	yaml "go.yaml.in/yaml/v4"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -46,7 +46,7 @@ func yamlSyntaxError(data []byte, err error) error {
 			text = words[1]
 		}
 	}
-	refusal := eventstore.NewError(eventstore.InvalidRequest, "This is not YAML: %s.", text)
+	refusal := domain.NewError(domain.InvalidRequest, "This is not YAML: %s.", text)
 	if at, hint := syntaxErrorHint(data, line); hint != "" && at == line { // the parser describes only the consequence
 		refusal.Message = fmt.Sprintf("This is not YAML. Line %d %s.", at, hint)
 	} else if hint != "" {

@@ -10,17 +10,17 @@ import (
 
 	"leat/api"
 	"leat/api/internal/strict"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/fuzztest"
 )
 
 func faultsOf(t *testing.T, err error) (list []string) {
 	t.Helper()
-	e, ok := errors.AsType[*eventstore.Error](err)
+	e, ok := errors.AsType[*domain.Error](err)
 	require.True(t, ok, "%v", err)
 	all := e.Errors
 	if all == nil {
-		all = []eventstore.Error{*e}
+		all = []domain.Error{*e}
 	}
 	for _, fault := range all {
 		list = append(list, fmt.Sprintf("%d %s: %s", fault.Line, fault.Field, fault.Message))
@@ -114,7 +114,7 @@ func FuzzYAML(f *testing.F) {
 	f.Fuzz(fuzztest.Mutating(func(t *testing.T, data []byte) {
 		v, err := strict.DecodeYAML[api.Configuration](data)
 		if err != nil {
-			if _, ok := errors.AsType[*eventstore.Error](err); !ok {
+			if _, ok := errors.AsType[*domain.Error](err); !ok {
 				t.Fatalf("not a refusal: %v", err)
 			}
 			return

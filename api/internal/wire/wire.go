@@ -9,7 +9,7 @@ import (
 
 	"leat/api"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Delivery makes the JSON type of a delivery.
@@ -76,7 +76,7 @@ func Lease(given api.Duration) (time.Duration, error) {
 		return 0, nil
 	}
 	if given <= 0 {
-		e := eventstore.NewError(eventstore.InvalidField, "must be greater than 0s")
+		e := domain.NewError(domain.InvalidField, "must be greater than 0s")
 		e.Field = "lease"
 		return 0, e
 	}

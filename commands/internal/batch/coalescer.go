@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/priority"
 )
 
@@ -309,6 +310,6 @@ const (
 // the statement, which therefore changed nothing, and a single request may be the cause.
 func Separable(err error) bool {
 	_, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && !eventstore.Unreachable(err) && !errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}) &&
-		!errors.Is(err, &eventstore.Error{Code: eventstore.DiskLow})
+	return ok && !eventstore.Unreachable(err) && !errors.Is(err, &domain.Error{Code: domain.ViewsRebuilding}) &&
+		!errors.Is(err, &domain.Error{Code: domain.DiskLow})
 }

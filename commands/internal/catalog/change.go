@@ -24,6 +24,7 @@ import (
 	"leat/commands/internal/policy"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -99,7 +100,7 @@ type Changed struct {
 	Link     Link    // set by DeclareLink, AlterLink and DeleteLink
 	Warning  string  // set by an AlterChannel that switches circuits off while some are open, or versions a trimmed stream
 
-	position             eventstore.Position
+	position             domain.Position
 	userOrTokenCreatedAt time.Time
 	expiresAt            *time.Time
 }
@@ -200,7 +201,7 @@ func firstResult(results []Changed, err error) (Changed, error) {
 
 // withAPIFieldName replaces the column name in an error with the API field name.
 func withAPIFieldName(err error) error {
-	if e, ok := errors.AsType[*eventstore.Error](err); ok {
+	if e, ok := errors.AsType[*domain.Error](err); ok {
 		e.Field, e.Message = cmp.Or(policy.FieldOf[e.Field], e.Field), conflictMessage(e)
 	}
 	return err
@@ -210,8 +211,8 @@ func withAPIFieldName(err error) error {
 type objectChange struct {
 	op           string // a verb and a noun, such as delete_user
 	name         string
-	notFoundCode eventstore.Code // error code to return if the name is not even valid
-	offsetToSkip int64           // the offset to skip, for SkipRelay and SkipMirror
+	notFoundCode domain.Code // error code to return if the name is not even valid
+	offsetToSkip int64       // the offset to skip, for SkipRelay and SkipMirror
 }
 
 func (c objectChange) encode(f *check.Faults) changeRequest {
@@ -249,7 +250,7 @@ func rawJSONOrNull(raw []byte) json.RawMessage {
 
 // NoteConfiguration records that a configuration was applied. data holds the configuration and the state needed to diff
 // later ones against it.
-func (d Declarations) NoteConfiguration(ctx context.Context, actor string, data []byte) (at eventstore.Position, err error) {
+func (d Declarations) NoteConfiguration(ctx context.Context, actor string, data []byte) (at domain.Position, err error) {
 	if tx, ok := d.db.(stmt.Savepoints); ok {
 		d.db = tx.Tx // appended outside a savepoint, so that eventstore.Store.Transactions can group the changes with this event
 	}
@@ -259,13 +260,13 @@ func (d Declarations) NoteConfiguration(ctx context.Context, actor string, data 
 
 // conflictMessage returns the error message for a channel that exists with a different setting, using the API's field name
 // and value format. Other errors keep their message.
-func conflictMessage(e *eventstore.Error) string {
+func conflictMessage(e *domain.Error) string {
 	pg, ok := errors.AsType[*pgconn.PgError](e.Cause)
 	var (
 		name         string
 		have, wanted json.RawMessage
 	)
-	if !ok || e.Code != eventstore.ChannelConflict || json.Unmarshal([]byte(pg.Detail), &[]any{&name, &have, &wanted}) != nil {
+	if !ok || e.Code != domain.ChannelConflict || json.Unmarshal([]byte(pg.Detail), &[]any{&name, &have, &wanted}) != nil {
 		return e.Message
 	}
 	for _, field := range spec.PolicyFields() {

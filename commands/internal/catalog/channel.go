@@ -10,6 +10,7 @@ import (
 	"leat/commands/internal/check"
 	"leat/commands/internal/policy"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -18,15 +19,15 @@ const streamMode = "stream"
 
 // Channel is a declared channel.
 type Channel struct {
-	ID         eventstore.ChannelID
+	ID         domain.ChannelID
 	Name       string
 	Kind       string        // Queue, Stream or Exchange
 	Mode       string        // queues only: Standard or FIFO
 	Type       string        // exchanges only: Direct, Fanout, Topic or Headers
 	Policy     policy.Policy // a stream and an exchange have only some of the settings
 	DeclaredAt time.Time
-	Epoch      eventstore.Position // differs if a channel was deleted and declared again
-	AMQP       json.RawMessage     // how an AMQP client declared the channel; nil: no AMQP client did
+	Epoch      domain.Position // differs if a channel was deleted and declared again
+	AMQP       json.RawMessage // how an AMQP client declared the channel; nil: no AMQP client did
 }
 
 // ChannelSpec declares a channel. Settings that Policy leaves out have their defaults.
@@ -111,15 +112,15 @@ func encodePolicy(f *check.Faults, patch policy.Patch) json.RawMessage {
 // Precondition lists conditions that a channel must meet. They are checked under the channel's lock, after uncommitted
 // publishes have finished. The zero value always passes.
 type Precondition struct {
-	ID       eventstore.ChannelID `json:"id,omitempty"`       // the name still belongs to this channel; else channel_not_found
-	Empty    bool                 `json:"empty,omitempty"`    // requires no messages, ignoring AMQP dead letters; else channel_not_empty
-	Unused   bool                 `json:"unused,omitempty"`   // requires no consumer, mirror or other actor's lease; else channel_in_use
-	Idle     bool                 `json:"idle,omitempty"`     // requires that the idle timeout has expired; else channel_in_use
-	Unlinked bool                 `json:"unlinked,omitempty"` // requires no outgoing link except MatchUnmatched; else channel_in_use
+	ID       domain.ChannelID `json:"id,omitempty"`       // the name still belongs to this channel; else channel_not_found
+	Empty    bool             `json:"empty,omitempty"`    // requires no messages, ignoring AMQP dead letters; else channel_not_empty
+	Unused   bool             `json:"unused,omitempty"`   // requires no consumer, mirror or other actor's lease; else channel_in_use
+	Idle     bool             `json:"idle,omitempty"`     // requires that the idle timeout has expired; else channel_in_use
+	Unlinked bool             `json:"unlinked,omitempty"` // requires no outgoing link except MatchUnmatched; else channel_in_use
 }
 
 func (p Precondition) newRequest(f *check.Faults, op, name string) changeRequest {
-	r := objectChange{op: op, name: name, notFoundCode: eventstore.ChannelNotFound}.encode(f)
+	r := objectChange{op: op, name: name, notFoundCode: domain.ChannelNotFound}.encode(f)
 	r["if"] = p
 	return r
 }

@@ -5,13 +5,13 @@ import (
 	"time"
 
 	"leat/commands/internal/check"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
 // Link sends copies of messages from one channel to another.
 type Link struct {
-	ID         eventstore.LinkID
+	ID         domain.LinkID
 	Source     string
 	Target     string
 	Match      spec.Match
@@ -52,7 +52,7 @@ func (d Declarations) DeclareLink(ctx context.Context, actor string, s spec.Link
 type DeclareLink struct {
 	Spec spec.LinkSpec
 	// If these are not 0, the names must still belong to these channels, or the error is channel_not_found.
-	SourceID, TargetID eventstore.ChannelID
+	SourceID, TargetID domain.ChannelID
 }
 
 // encode converts the declaration to a request for the database, and checks only that the values are well-formed. The
@@ -74,7 +74,7 @@ func (c DeclareLink) encode(f *check.Faults) changeRequest {
 	}
 	switch err := check.Headers(s.Match.Headers); {
 	case len(s.Match.Headers) > check.MaxHeaders:
-		f.Add(eventstore.HeadersTooLarge, -1, "match.headers", "is larger than %d bytes", check.MaxHeaders)
+		f.Add(domain.HeadersTooLarge, -1, "match.headers", "is larger than %d bytes", check.MaxHeaders)
 	case err != nil:
 		f.Invalid(-1, "match.headers", "%v", err)
 	}
@@ -86,14 +86,14 @@ func (c DeclareLink) encode(f *check.Faults) changeRequest {
 }
 
 // AlterLink enables or disables a link, or changes its RewriteKey.
-func (d Declarations) AlterLink(ctx context.Context, actor string, id eventstore.LinkID, patch LinkPatch) (l Link, err error) {
+func (d Declarations) AlterLink(ctx context.Context, actor string, id domain.LinkID, patch LinkPatch) (l Link, err error) {
 	r, err := firstResult(d.Change(ctx, actor, AlterLink{id, patch}))
 	return r.Link, err
 }
 
 // AlterLink is a Change that alters a link, like Declarations.AlterLink.
 type AlterLink struct {
-	ID    eventstore.LinkID
+	ID    domain.LinkID
 	Patch LinkPatch
 }
 
@@ -117,7 +117,7 @@ func (c AlterLink) encode(f *check.Faults) changeRequest {
 
 // DeleteLink is a Change that deletes a link, like Declarations.DeleteLink.
 type DeleteLink struct {
-	ID eventstore.LinkID
+	ID domain.LinkID
 }
 
 func (c DeleteLink) encode(*check.Faults) changeRequest {
@@ -125,7 +125,7 @@ func (c DeleteLink) encode(*check.Faults) changeRequest {
 }
 
 // DeleteLink deletes a link. Copies that it made stay where they are.
-func (d Declarations) DeleteLink(ctx context.Context, actor string, id eventstore.LinkID) error {
+func (d Declarations) DeleteLink(ctx context.Context, actor string, id domain.LinkID) error {
 	_, err := d.Change(ctx, actor, DeleteLink{id})
 	return err
 }

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"leat/commands/internal/check"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // MirrorSpec declares a mirror. A mirror copies each message of a stream, or each event of the
@@ -91,13 +91,13 @@ const maxMirrorURLBytes = 2000 // maximum length of a target URL, in bytes
 
 // DeleteMirror stops a mirror for good. What it has copied stays at the target.
 func (d Declarations) DeleteMirror(ctx context.Context, actor, name string) error {
-	_, err := d.Change(ctx, actor, objectChange{op: "delete_mirror", name: name, notFoundCode: eventstore.MirrorNotFound})
+	_, err := d.Change(ctx, actor, objectChange{op: "delete_mirror", name: name, notFoundCode: domain.MirrorNotFound})
 	return err
 }
 
 // SkipMirror makes a mirror skip its next message, which must have this offset. Use it to resume a mirror that has
 // stopped at a message that the target rejects.
 func (d Declarations) SkipMirror(ctx context.Context, actor, name string, offset int64) error {
-	_, err := d.Change(ctx, actor, objectChange{op: "skip_mirror", name: name, notFoundCode: eventstore.MirrorNotFound, offsetToSkip: offset})
+	_, err := d.Change(ctx, actor, objectChange{op: "skip_mirror", name: name, notFoundCode: domain.MirrorNotFound, offsetToSkip: offset})
 	return err
 }

@@ -7,7 +7,7 @@ import (
 
 	"leat/commands/internal/check"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // RelaySpec declares a relay. A relay publishes each row of a table of Watermill's SQL
@@ -93,13 +93,13 @@ func (d Declarations) RelayWarning(ctx context.Context, spec RelaySpec) (warning
 func (d Declarations) DeleteRelay(ctx context.Context, actor, name string) error {
 	var f check.Faults
 	f.Name("name", name)
-	_, err := d.applyChanges(ctx, &f, actor, objectChange{op: "delete_relay", name: name, notFoundCode: eventstore.RelayNotFound})
+	_, err := d.applyChanges(ctx, &f, actor, objectChange{op: "delete_relay", name: name, notFoundCode: domain.RelayNotFound})
 	return err
 }
 
 // SkipRelay skips the next row, which must have this offset. Use it to resume a relay that has stopped at a row that
 // the channel rejects. A relay that deletes rows deletes this row too.
 func (d Declarations) SkipRelay(ctx context.Context, actor, name string, offset int64) error {
-	_, err := d.Change(ctx, actor, objectChange{op: "skip_relay", name: name, notFoundCode: eventstore.RelayNotFound, offsetToSkip: offset})
+	_, err := d.Change(ctx, actor, objectChange{op: "skip_relay", name: name, notFoundCode: domain.RelayNotFound, offsetToSkip: offset})
 	return err
 }

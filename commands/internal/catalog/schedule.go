@@ -13,7 +13,7 @@ import (
 	"leat/commands/internal/check"
 	"leat/commands/internal/schedule"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // ScheduleSpec declares a schedule. A schedule publishes a new message whenever it is due, exactly once.
@@ -79,7 +79,7 @@ func (d Declarations) checkAndFindFirstRun(ctx context.Context, f *check.Faults,
 	timetable := schedule.Check(f, spec.Cron, spec.Zone)
 	now, err := d.host.CheckMessage(ctx, d.db, f, spec)
 	if n := len(spec.Headers); n > check.MaxHeaders-reservedHeaderBytes && n <= check.MaxHeaders {
-		f.Add(eventstore.HeadersTooLarge, -1, "headers", "are %d bytes, more than %d", n, check.MaxHeaders-reservedHeaderBytes)
+		f.Add(domain.HeadersTooLarge, -1, "headers", "are %d bytes, more than %d", n, check.MaxHeaders-reservedHeaderBytes)
 	}
 	if err = cmp.Or(err, f.Err()); err != nil {
 		return next, err
@@ -111,7 +111,7 @@ func (d Declarations) PauseSchedule(ctx context.Context, actor, name, reason str
 		)
 		err := stmt.QueryRow(ctx, tx, lockTimetableSQL, []any{check.ToStorable(name)}, &cron, &zone, &now)
 		if errors.Is(err, pgx.ErrNoRows) {
-			return eventstore.NewError(eventstore.ScheduleNotFound, "There is no schedule %q.", name)
+			return domain.NewError(domain.ScheduleNotFound, "There is no schedule %q.", name)
 		} else if err != nil {
 			return err
 		}
@@ -141,6 +141,6 @@ func firstRunAfter(timetable schedule.Timetable, now time.Time) (next time.Time,
 
 // DeleteSchedule deletes a schedule. Its messages stay.
 func (d Declarations) DeleteSchedule(ctx context.Context, actor, name string) error {
-	_, err := d.Change(ctx, actor, objectChange{op: "delete_schedule", name: name, notFoundCode: eventstore.ScheduleNotFound})
+	_, err := d.Change(ctx, actor, objectChange{op: "delete_schedule", name: name, notFoundCode: domain.ScheduleNotFound})
 	return err
 }

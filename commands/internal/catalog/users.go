@@ -11,6 +11,7 @@ import (
 	"leat/commands/internal/access"
 	"leat/commands/internal/check"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -55,14 +56,14 @@ func (d Declarations) CreateUser(ctx context.Context, actor string, declared Use
 // AlterUser changes a user. A new password ends the sessions and tickets of the user.
 func (d Declarations) AlterUser(ctx context.Context, actor, name string, patch UserPatch) error {
 	var f check.Faults
-	user := objectChange{op: "alter_user", name: name, notFoundCode: eventstore.UserNotFound}.encode(&f)
+	user := objectChange{op: "alter_user", name: name, notFoundCode: domain.UserNotFound}.encode(&f)
 	_, err := d.applyChanges(ctx, &f, actor, patch.encode(&f, user))
 	return err
 }
 
 // DeleteUser deletes a user with its permissions, tokens and sessions.
 func (d Declarations) DeleteUser(ctx context.Context, actor, name string) error {
-	_, err := d.Change(ctx, actor, objectChange{op: "delete_user", name: name, notFoundCode: eventstore.UserNotFound})
+	_, err := d.Change(ctx, actor, objectChange{op: "delete_user", name: name, notFoundCode: domain.UserNotFound})
 	return err
 }
 
@@ -160,6 +161,6 @@ func (d Declarations) CreateToken(ctx context.Context, actor string, spec TokenS
 
 // RevokeToken revokes a token, and ends its sessions. It is idempotent.
 func (d Declarations) RevokeToken(ctx context.Context, actor, id string) error {
-	_, err := d.Change(ctx, actor, objectChange{op: "revoke_token", name: id, notFoundCode: eventstore.TokenNotFound})
+	_, err := d.Change(ctx, actor, objectChange{op: "revoke_token", name: id, notFoundCode: domain.TokenNotFound})
 	return err
 }

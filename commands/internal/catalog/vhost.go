@@ -6,7 +6,7 @@ import (
 	"maps"
 
 	"leat/commands/internal/check"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -51,7 +51,7 @@ func (c AlterAMQPChannel) encode(f *check.Faults) changeRequest {
 // undeclared virtual host has revision 0.
 type RequireVHost struct {
 	Name     string
-	Revision eventstore.Position
+	Revision domain.Position
 }
 
 func (c RequireVHost) encode(f *check.Faults) changeRequest {

@@ -4,21 +4,21 @@ package check
 import (
 	"fmt"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Faults collects a request's validation errors, item by item.
 type Faults struct {
-	List []eventstore.Error
+	List []domain.Error
 }
 
 // Add records an error. index is -1 if the error concerns no particular item.
-func (f *Faults) Add(code eventstore.Code, index int, field, format string, args ...any) {
-	f.Append(eventstore.Error{Code: code, Index: index, Field: field, Message: fmt.Sprintf(format, args...)})
+func (f *Faults) Add(code domain.Code, index int, field, format string, args ...any) {
+	f.Append(domain.Error{Code: code, Index: index, Field: field, Message: fmt.Sprintf(format, args...)})
 }
 
 // Append records an error that the caller has built.
-func (f *Faults) Append(fault eventstore.Error) {
+func (f *Faults) Append(fault domain.Error) {
 	if !f.Full() {
 		f.List = append(f.List, fault)
 	}
@@ -26,7 +26,7 @@ func (f *Faults) Append(fault eventstore.Error) {
 
 // Invalid records an invalid_field error.
 func (f *Faults) Invalid(index int, field, format string, args ...any) {
-	f.Add(eventstore.InvalidField, index, field, format, args...)
+	f.Add(domain.InvalidField, index, field, format, args...)
 }
 
 // Err returns nil, or one error that lists all faults.

@@ -6,6 +6,7 @@ import (
 	"unicode/utf8"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -41,7 +42,7 @@ func (f *Faults) Label(field, s string) {
 func (f *Faults) Key(index int, field, s string) {
 	switch {
 	case len(s) > MaxKey:
-		f.Add(eventstore.KeyTooLong, index, field, "is longer than %d bytes", MaxKey)
+		f.Add(domain.KeyTooLong, index, field, "is longer than %d bytes", MaxKey)
 	case !Storable(s):
 		f.Invalid(index, field, "must be valid UTF-8 without NUL")
 	}

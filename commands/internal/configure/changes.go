@@ -14,7 +14,7 @@ import (
 	"leat/commands/internal/policy"
 	"leat/commands/internal/stmt"
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/eventstore/spec"
 )
@@ -28,14 +28,14 @@ type planExecutor struct {
 	desired       spec.Configuration
 	current       currentCatalog
 	desiredLinks  map[string]spec.LinkSpec      // the configuration's links, keyed by their name in the plan
-	existingLinks map[string]eventstore.LinkID  // the existing links
+	existingLinks map[string]domain.LinkID      // the existing links
 	points        map[string]spec.PointSettings // configured and existing replication points, keyed by their name in the plan
 }
 
 func (d currentCatalog) newExecutor(tx pgx.Tx, c catalog.Declarations, to spec.Configuration, how Request) *planExecutor {
 	work := &planExecutor{
 		Declarations: c, db: stmt.Savepoints{Tx: tx}, actor: how.Actor, force: how.Force, desired: to, current: d,
-		desiredLinks: map[string]spec.LinkSpec{}, existingLinks: map[string]eventstore.LinkID{}, points: map[string]spec.PointSettings{},
+		desiredLinks: map[string]spec.LinkSpec{}, existingLinks: map[string]domain.LinkID{}, points: map[string]spec.PointSettings{},
 	}
 	for _, s := range slices.Concat(d.Points, to.Points) {
 		work.points[s.Name()] = s
@@ -121,7 +121,7 @@ func (c *planExecutor) applyChanges(ctx context.Context, changes []spec.Change) 
 	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.sortKey(), b.sortKey()) })
 	for _, s := range steps {
 		err := appliersByKind[kindIndex(s.change.Kind)].apply(c, ctx, s.action, s.change)
-		refusal, ok := errors.AsType[*eventstore.Error](err)
+		refusal, ok := errors.AsType[*domain.Error](err)
 		if err != nil && (!ok || refusal.Code.Temporary()) {
 			return err
 		}
@@ -133,10 +133,10 @@ func (c *planExecutor) applyChanges(ctx context.Context, changes []spec.Change) 
 }
 
 // markRejected records why a change cannot be applied.
-func markRejected(change *spec.Change, refusal *eventstore.Error) {
+func markRejected(change *spec.Change, refusal *domain.Error) {
 	faults := refusal.Errors
 	if len(faults) == 0 {
-		faults = []eventstore.Error{*refusal}
+		faults = []domain.Error{*refusal}
 	}
 	for _, fault := range faults {
 		field := strings.TrimSuffix(change.Kind+"s."+change.Name+"."+fault.Field, ".")
@@ -146,23 +146,23 @@ func markRejected(change *spec.Change, refusal *eventstore.Error) {
 
 // rejectedChangesError returns the error for a plan with impossible changes, or nil.
 func rejectedChangesError(changes []spec.Change) error {
-	var faults []eventstore.Error
+	var faults []domain.Error
 	for _, change := range changes {
 		for _, r := range change.Refused {
-			faults = append(faults, eventstore.Error{Code: r.Code, Field: r.Field, Message: r.Detail, Index: -1})
+			faults = append(faults, domain.Error{Code: r.Code, Field: r.Field, Message: r.Detail, Index: -1})
 		}
 	}
 	if len(faults) == 0 {
 		return nil
 	}
 	refusal := faults[0]
-	refusal.Code = eventstore.ConfigRefused
+	refusal.Code = domain.ConfigRefused
 	refusal.Errors = faults
 	return &refusal
 }
 
 // recordApplied records the applied configuration in the log, if anything has changed.
-func (c *planExecutor) recordApplied(ctx context.Context, before, after appliedConfig, changes []spec.Change) (eventstore.Position, error) {
+func (c *planExecutor) recordApplied(ctx context.Context, before, after appliedConfig, changes []spec.Change) (domain.Position, error) {
 	same := before.currentFileDigest() == after.currentFileDigest() && slices.Equal(before.Unlisted, after.Unlisted)
 	if same && !slices.ContainsFunc(changes, func(c spec.Change) bool { return c.Action != spec.ActionKeep }) {
 		return 0, nil
@@ -217,7 +217,7 @@ func (c *planExecutor) applyDestructive(ctx context.Context, change *spec.Change
 	if change.Dropped = changed[0].Messages; change.Dropped == 0 || c.force {
 		return nil
 	}
-	refusal := eventstore.NewError(eventstore.ChannelNotEmpty, "would remove %d messages at once, which needs --force.", change.Dropped)
+	refusal := domain.NewError(domain.ChannelNotEmpty, "would remove %d messages at once, which needs --force.", change.Dropped)
 	for _, s := range slices.Backward(change.Settings) {
 		if strings.HasPrefix(s.Setting, "policy.limit.") || strings.HasPrefix(s.Setting, "policy.retention.") || s.Setting == "policy.deadLetterRetention" {
 			refusal.Field = s.Setting

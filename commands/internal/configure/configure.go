@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/commands/internal/catalog"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -57,7 +57,7 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 			to = *how.File
 			digest = digestOf(*how.File)
 		} else if digest == "" {
-			return eventstore.NewError(eventstore.NotFound, "No configuration was applied yet.")
+			return domain.NewError(domain.NotFound, "No configuration was applied yet.")
 		}
 		if err := before.restoreDigest(ctx, tx, digest); err != nil {
 			return err

@@ -14,6 +14,7 @@ import (
 	"leat/commands/internal/policy"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -103,7 +104,7 @@ func MirrorSpec(name string, s spec.MirrorSpec) (catalog.MirrorSpec, error) {
 func InPolicy(err error) error { return renameFields(err, withPolicyPrefix) }
 
 func renameFields(err error, rename func(field string) string) error {
-	e, ok := errors.AsType[*eventstore.Error](err)
+	e, ok := errors.AsType[*domain.Error](err)
 	if !ok {
 		return err
 	}

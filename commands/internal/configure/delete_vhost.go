@@ -8,7 +8,7 @@ import (
 
 	"leat/commands/internal/catalog"
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -32,7 +32,7 @@ func DeleteVHost(ctx context.Context, d catalog.Declarations, how Request, vhost
 			if len(changes) > 0 {
 				_, err = d.Change(ctx, how.Actor, changes[:min(len(changes), deleteBatchSize)]...)
 			} else if round == 0 && vhost != "/" {
-				err = eventstore.NewError(eventstore.NotFound, "There is no virtual host %.300q.", vhost)
+				err = domain.NewError(domain.NotFound, "There is no virtual host %.300q.", vhost)
 			}
 			return err
 		})
@@ -47,7 +47,7 @@ func vhostDeleteChanges(c spec.Configuration, vhost string) (changes []catalog.C
 		if vhostOf(s) == vhost {
 			changes = append(changes, catalog.DeleteChannel{Name: name, Force: true})
 		} else if vhostOf(s) == "" && vhost != "/" && rabbitmq.Home(name, maps.Keys(c.VHosts)) == vhost {
-			return nil, eventstore.NewError(eventstore.ChannelInUse,
+			return nil, domain.NewError(domain.ChannelInUse,
 				"The channel %s falls under this virtual host, but was not declared in it: delete it first, or set its amqp.vhost.", name)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Intervals of the background sweep that handles expired leases, delays and TTLs.
@@ -26,14 +27,14 @@ type Alarm struct {
 
 	mu                 sync.Mutex
 	armed              bool
-	hasShortTTL        map[eventstore.ChannelID]bool // whether each channel's TTL is shorter than SweepEvery
-	unknownTTLChannels map[eventstore.ChannelID]struct{}
+	hasShortTTL        map[domain.ChannelID]bool // whether each channel's TTL is shorter than SweepEvery
+	unknownTTLChannels map[domain.ChannelID]struct{}
 	invalidations      int // number of times that hasShortTTL was invalidated
 }
 
 // NewAlarm returns an alarm that is not set.
 func NewAlarm() *Alarm {
-	return &Alarm{wakeups: make(chan struct{}, 1), hasShortTTL: map[eventstore.ChannelID]bool{}, unknownTTLChannels: map[eventstore.ChannelID]struct{}{}}
+	return &Alarm{wakeups: make(chan struct{}, 1), hasShortTTL: map[domain.ChannelID]bool{}, unknownTTLChannels: map[domain.ChannelID]struct{}{}}
 }
 
 // Short reports whether a TTL or delay could start and end between two sweeps.
@@ -67,7 +68,7 @@ func (a *Alarm) arm() {
 
 // Arrived requests an early expiry sweep for new messages, unless their channels are known to have no short TTL. The
 // notifier calls it, and passes AnyChannel after a policy change.
-func (a *Alarm) Arrived(channels ...eventstore.ChannelID) {
+func (a *Alarm) Arrived(channels ...domain.ChannelID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, id := range channels {
@@ -88,12 +89,12 @@ func (a *Alarm) Arrived(channels ...eventstore.ChannelID) {
 
 // Unknown returns the channels whose policies the sweep has to read, and a callback for reporting which of them have a
 // short TTL.
-func (a *Alarm) Unknown() (channels []eventstore.ChannelID, learn func(short []eventstore.ChannelID)) {
+func (a *Alarm) Unknown() (channels []domain.ChannelID, learn func(short []domain.ChannelID)) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	channels = slices.Collect(maps.Keys(a.unknownTTLChannels))
 	altered := a.invalidations
-	return channels, func(short []eventstore.ChannelID) {
+	return channels, func(short []domain.ChannelID) {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		if a.invalidations != altered {

@@ -9,12 +9,13 @@ import (
 
 	"leat/commands/internal/core"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestAlarmRingsOnlyForShortTimers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const short, plain eventstore.ChannelID = 1, 2
+		const short, plain domain.ChannelID = 1, 2
 		a := core.NewAlarm()
 		rings := func() bool {
 			select {
@@ -33,8 +34,8 @@ func TestAlarmRingsOnlyForShortTimers(t *testing.T) {
 		a.Arrived(short, plain)
 		require.True(t, rings())
 		unknown, learn := a.Unknown()
-		require.ElementsMatch(t, []eventstore.ChannelID{short, plain}, unknown)
-		learn([]eventstore.ChannelID{short})
+		require.ElementsMatch(t, []domain.ChannelID{short, plain}, unknown)
+		learn([]domain.ChannelID{short})
 		a.Arrived(plain)
 		require.False(t, rings())
 		a.Arrived(short)

@@ -9,13 +9,14 @@ import (
 
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
 // Channel is the channel metadata that publishes, polls and acks need. For a given ID, only Linked and the fields after
 // it can change.
 type Channel struct {
-	ID           eventstore.ChannelID
+	ID           domain.ChannelID
 	Name         string
 	FIFO         bool
 	Exchange     bool
@@ -37,13 +38,13 @@ type Channel struct {
 type ChannelCache struct {
 	mu            sync.RWMutex
 	byName        map[string]Channel
-	names         map[eventstore.ChannelID]string // includes deleted channels
-	invalidations int                             // number of invalidations so far
+	names         map[domain.ChannelID]string // includes deleted channels
+	invalidations int                         // number of invalidations so far
 }
 
 // NewChannelCache returns an empty cache.
 func NewChannelCache() *ChannelCache {
-	return &ChannelCache{byName: map[string]Channel{}, names: map[eventstore.ChannelID]string{}}
+	return &ChannelCache{byName: map[string]Channel{}, names: map[domain.ChannelID]string{}}
 }
 
 const findChannelSQL = `-- commands.findChannel
@@ -104,7 +105,7 @@ from leat.channels c
 where c.id = $1`
 
 // NameOf returns the name of a channel, even if the channel is deleted.
-func (c *ChannelCache) NameOf(ctx context.Context, db stmt.Querier, id eventstore.ChannelID) (string, error) {
+func (c *ChannelCache) NameOf(ctx context.Context, db stmt.Querier, id domain.ChannelID) (string, error) {
 	c.mu.RLock()
 	name, ok := c.names[id]
 	c.mu.RUnlock()

@@ -15,6 +15,7 @@ import (
 	"leat/commands/internal/stmt"
 	"leat/commands/internal/telemetry"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // BatchTimeout is the timeout for a batch or other work shared by several callers.
@@ -23,7 +24,7 @@ const BatchTimeout = 30 * time.Second
 // Env is the environment of a Broker's commands. See commands.Config for the first fields.
 type Env struct {
 	Pool     *pgxpool.Pool
-	LogID    eventstore.LogID
+	LogID    domain.LogID
 	Logger   *slog.Logger
 	Notifier *eventstore.Notifier
 	Tasks    *eventstore.Tasks
@@ -111,20 +112,20 @@ func (e *Env) BatchContext() (context.Context, context.CancelFunc) {
 }
 
 // ShuttingDown returns the error for commands that arrive or wait during shutdown.
-func ShuttingDown() *eventstore.Error {
-	e := eventstore.NewError(eventstore.ShuttingDown, "The broker is shutting down.")
+func ShuttingDown() *domain.Error {
+	e := domain.NewError(domain.ShuttingDown, "The broker is shutting down.")
 	e.RetryAfter = time.Second
 	return e
 }
 
 // ChannelNotFound returns the error for an unknown channel.
-func ChannelNotFound(name string) *eventstore.Error {
-	return eventstore.NewError(eventstore.ChannelNotFound, "There is no channel %.300q.", name)
+func ChannelNotFound(name string) *domain.Error {
+	return domain.NewError(domain.ChannelNotFound, "There is no channel %.300q.", name)
 }
 
 // IsGone reports whether err says that a channel does not exist.
 func IsGone(err error) bool {
-	return errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound})
+	return errors.Is(err, &domain.Error{Code: domain.ChannelNotFound})
 }
 
 // Commit runs the statements of a batch in one transaction, and measures it.

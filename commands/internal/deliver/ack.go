@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Ack implements commands.Broker.Ack.
@@ -63,7 +63,7 @@ func (dl *Deliverer) ack(ctx context.Context, s settlement) (*ackJob, error) {
 type ackJob struct {
 	settlement
 	statuses      []receiptStatus
-	position      eventstore.Position
+	position      domain.Position
 	unblockedKeys bool // the batch's acks unblocked more messages of some FIFO key
 	committed     bool // the acks have committed in the same transaction as their poll
 }
@@ -93,7 +93,7 @@ func ackBatchStatement(jobs []*ackJob, wait bool) stmt.Statement {
 		for _, job := range jobs {
 			job.statuses = make([]receiptStatus, len(job.receipts))
 			job.unblockedKeys = freed
-			job.position = eventstore.Position(position)
+			job.position = domain.Position(position)
 		}
 		for i, s := range statuses {
 			jobs[order[i].settlement].statuses[order[i].receipt] = receiptStatus(s)

@@ -9,6 +9,7 @@ import (
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // blockedAckTimeout is how long a queue's blocked settlements wait for a lock before yielding the connection to the next queue.
@@ -25,7 +26,7 @@ func mustRetryBlocked(err error) bool { return isBusy(err) || eventstore.Unreach
 
 // retryBlocked runs an ackJob or settleJob whose round has ended with roundErr, and waits for locks up to core.BatchTimeout. Each
 // queue gets its own transaction, and they take turns on a few connections, so that blocked queues cannot exhaust the pool.
-func (dl *Deliverer) retryBlocked(ctx context.Context, queue eventstore.ChannelID, job batch.Job, roundErr error) error {
+func (dl *Deliverer) retryBlocked(ctx context.Context, queue domain.ChannelID, job batch.Job, roundErr error) error {
 	held, leave := dl.joinBlockedAcks(queue)
 	defer leave()
 	for deadline := time.Now().Add(core.BatchTimeout); ; {
@@ -39,7 +40,7 @@ func (dl *Deliverer) retryBlocked(ctx context.Context, queue eventstore.ChannelI
 	}
 }
 
-func (dl *Deliverer) joinBlockedAcks(queue eventstore.ChannelID) (held *blockedAcks, leave func()) {
+func (dl *Deliverer) joinBlockedAcks(queue domain.ChannelID) (held *blockedAcks, leave func()) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 	if held = dl.blockedAcks[queue]; held == nil {
@@ -80,4 +81,4 @@ func (dl *Deliverer) commitBlockedAcks(jobs []batch.Job) error {
 	return dl.env.Commit(dl.env.Metrics.ConsumeCommits, statements...)
 }
 
-func isBusy(err error) bool { return errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) }
+func isBusy(err error) bool { return errors.Is(err, &domain.Error{Code: domain.Busy}) }

@@ -6,7 +6,7 @@ import (
 
 	"leat/commands/internal/check"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // The same statement asks the other brokers with consumers of the queue to revoke the receipt. Nobody awaits their response:
@@ -24,7 +24,7 @@ with outcome as materialized (
 select o.cancelled, coalesce(o.delivery, 0) from outcome o`
 
 // CancelInFlight implements commands.Broker.CancelInFlight.
-func (dl *Deliverer) CancelInFlight(ctx context.Context, actor, queue string, id eventstore.MessageID) error {
+func (dl *Deliverer) CancelInFlight(ctx context.Context, actor, queue string, id domain.MessageID) error {
 	leave, err := dl.env.Enter()
 	if err != nil {
 		return err
@@ -41,14 +41,14 @@ func (dl *Deliverer) CancelInFlight(ctx context.Context, actor, queue string, id
 		return err
 	}
 	var cancelled bool
-	receipt := eventstore.Receipt{Message: id}
+	receipt := domain.Receipt{Message: id}
 	args := []any{ch.ID, id, actor, rand.Text(), stmt.Interval(releaseRequestTimeout), dl.env.Notifier.Broker()}
 	deleteExpiredOrders := stmt.NoRow(deleteReleaseRequestsSQL, "")
 	if err := stmt.Run(ctx, dl.env.Pool, stmt.OneRow(cancelInFlightSQL, args, &cancelled, &receipt.Delivery), deleteExpiredOrders); err != nil {
 		return err
 	}
 	if !cancelled {
-		return eventstore.NewError(eventstore.MessageNotWaiting, "Message %d is neither waiting nor in flight in queue %s.", id, queue)
+		return domain.NewError(domain.MessageNotWaiting, "Message %d is neither waiting nor in flight in queue %s.", id, queue)
 	}
 	dl.revoke(ch.ID, receipt)
 	dl.env.Notifier.Committed(ch.ID) // the next message of a FIFO key may be ready
@@ -56,8 +56,8 @@ func (dl *Deliverer) CancelInFlight(ctx context.Context, actor, queue string, id
 }
 
 // revoke tells the consumer that holds a receipt, if it is on this broker, that its delivery has ended.
-func (dl *Deliverer) revoke(queue eventstore.ChannelID, receipt eventstore.Receipt) {
-	receipts := []eventstore.Receipt{receipt}
+func (dl *Deliverer) revoke(queue domain.ChannelID, receipt domain.Receipt) {
+	receipts := []domain.Receipt{receipt}
 	for _, c := range dl.registry.matching(func(c *Consumer) bool { return c.channel.ID == queue }) {
 		c.mu.Lock()
 		if c.outstanding.remove(receipts) > 0 {

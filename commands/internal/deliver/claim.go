@@ -15,6 +15,7 @@ import (
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -23,10 +24,10 @@ import (
 type claimJob struct {
 	channel           core.Channel
 	waiters           []*waiter
-	scanStart         *scanStartIDs        // where the scan begins; nil: a full scan
-	roundRobinQuantum int                  // round-robin quantum: earlier waiters get at least this many messages, even if later ones get none
-	expectedMessages  int                  // how many messages the claim will probably find
-	settledPosition   *eventstore.Position // if not nil, receives the position up to which the log was final before the claim
+	scanStart         *scanStartIDs    // where the scan begins; nil: a full scan
+	roundRobinQuantum int              // round-robin quantum: earlier waiters get at least this many messages, even if later ones get none
+	expectedMessages  int              // how many messages the claim will probably find
+	settledPosition   *domain.Position // if not nil, receives the position up to which the log was final before the claim
 	timing            scanTiming
 	handover          handover
 }
@@ -193,9 +194,9 @@ func (c *claimJob) assign(row *claimedRow) error {
 
 func (c *claimedRow) toDelivery(ch core.Channel) (d Delivery, err error) {
 	d = Delivery{
-		Receipt:         eventstore.Receipt{Delivery: eventstore.Position(c.delivery), Message: eventstore.MessageID(c.id)},
-		MessageID:       eventstore.MessageID(c.id),
-		OriginMessageID: eventstore.MessageID(c.origin),
+		Receipt:         domain.Receipt{Delivery: domain.Position(c.delivery), Message: domain.MessageID(c.id)},
+		MessageID:       domain.MessageID(c.id),
+		OriginMessageID: domain.MessageID(c.origin),
 		Channel:         ch.Name,
 		PublishedTo:     ch.Name,
 		RoutingKey:      c.key,
@@ -209,7 +210,7 @@ func (c *claimedRow) toDelivery(ch core.Channel) (d Delivery, err error) {
 		PublishedAt:     c.publishedAt,
 		LeaseUntil:      c.leaseUntil,
 	}
-	if source := eventstore.ChannelID(c.sourceChannelID); source != ch.ID {
+	if source := domain.ChannelID(c.sourceChannelID); source != ch.ID {
 		d.sourceChannelID = source
 	}
 	if c.contentType.Valid {
@@ -219,7 +220,7 @@ func (c *claimedRow) toDelivery(ch core.Channel) (d Delivery, err error) {
 		d.Headers = c.headers
 	}
 	if c.causes != nil {
-		var causes []eventstore.MessageID // a separate variable keeps d from escaping to the heap
+		var causes []domain.MessageID // a separate variable keeps d from escaping to the heap
 		err = json.Unmarshal(c.causes, &causes)
 		d.CausedBy = causes
 	}
@@ -338,7 +339,7 @@ func (b *scanStartIDs) rewindTo(message int64) {
 // The start is capped at the given position, up to which the log was final before the claim, because later messages may
 // still be uncommitted. Otherwise a scan could miss such a message, and deliver a later one from the same publisher
 // first.
-func (b *scanStartIDs) advance(waiters []*waiter, fifo bool, settled eventstore.Position) {
+func (b *scanStartIDs) advance(waiters []*waiter, fifo bool, settled domain.Position) {
 	var seen scanStartIDs
 	for _, w := range waiters {
 		for i := range w.deliveries {

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Limits of a shared claim.
@@ -71,7 +71,7 @@ func (s sharedClaim) statements() (statements []stmt.Statement) {
 }
 
 func (s sharedClaim) settledPositionStatement() stmt.Statement {
-	var settled eventstore.Position
+	var settled domain.Position
 	return stmt.OneRow(settledPositionSQL, nil, &settled).Then(func() error {
 		for _, c := range s {
 			if c.settledPosition != nil {

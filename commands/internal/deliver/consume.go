@@ -15,6 +15,7 @@ import (
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -51,7 +52,7 @@ type Consumer struct {
 	hasTTL             bool          // the queue has a message TTL
 	maxDeliveries      atomic.Int64  // the queue's maxDeliveries; reconcileConsumers updates it
 	endCommand         func()
-	connectionInfo     eventstore.Connection // fixed when the consumer starts
+	connectionInfo     domain.Connection     // fixed when the consumer starts
 	windowChanged      chan struct{}         // signals that the free space in the prefetch window has changed
 	endErr             atomic.Pointer[error] // why the consumer has to end
 	processingTimeout  atomic.Int64          // the queue's processing timeout, as a time.Duration; reconcileConsumers updates it
@@ -104,7 +105,7 @@ func (dl *Deliverer) Consume(ctx context.Context, req ConsumeRequest) (*Consumer
 	req.RoutingKeys = slices.Clone(req.RoutingKeys)
 	c := &Consumer{deliverer: dl, request: req, endCommand: leave, windowChanged: make(chan struct{}, 1), outstanding: newOutstandingDeliveries()}
 	if req.Held {
-		c.outstanding.expired = map[eventstore.Receipt]int{}
+		c.outstanding.expired = map[domain.Receipt]int{}
 	}
 	if err := c.validateAndRegister(ctx); err != nil {
 		leave()
@@ -130,7 +131,7 @@ func (c *Consumer) validateAndRegister(ctx context.Context) error {
 	if c.request.Lease != 0 {
 		c.lease = c.request.Lease
 	}
-	c.connectionInfo = eventstore.Connection{Client: c.request.Client, Prefetch: c.request.Prefetch, Since: time.Now()}
+	c.connectionInfo = domain.Connection{Client: c.request.Client, Prefetch: c.request.Prefetch, Since: time.Now()}
 	return c.deliverer.register(ctx, c)
 }
 
@@ -186,14 +187,14 @@ func (c *Consumer) ProcessingTimeout() time.Duration {
 func (c *Consumer) MaxDeliveries() int { return int(c.maxDeliveries.Load()) }
 
 // Outstanding returns the deliveries that the consumer has not settled.
-func (c *Consumer) Outstanding() []eventstore.Receipt {
+func (c *Consumer) Outstanding() []domain.Receipt {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.outstanding.all()
 }
 
 // Holds reports whether a delivery still belongs to the consumer: it is not settled or taken back, and its lease has not ended.
-func (c *Consumer) Holds(receipt eventstore.Receipt) bool {
+func (c *Consumer) Holds(receipt domain.Receipt) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	h := c.outstanding.find(receipt)
@@ -329,7 +330,7 @@ func (c *Consumer) acceptDeliveries(w *waiter) bool {
 }
 
 // removeOutstanding removes deliveries from the outstanding ones, whatever became of them.
-func (c *Consumer) removeOutstanding(receipts []eventstore.Receipt) {
+func (c *Consumer) removeOutstanding(receipts []domain.Receipt) {
 	c.mu.Lock()
 	n := c.outstanding.remove(receipts)
 	c.mu.Unlock()
@@ -465,19 +466,19 @@ func (c *Consumer) Stop() {
 func (c *Consumer) SetPrefetch(n int) { c.request.Prefetch = n }
 
 // Free releases a delivery's slot in the prefetch window before it is settled.
-func (c *Consumer) Free(receipt eventstore.Receipt) {
-	c.removeOutstanding([]eventstore.Receipt{receipt})
+func (c *Consumer) Free(receipt domain.Receipt) {
+	c.removeOutstanding([]domain.Receipt{receipt})
 }
 
 // AckReceipts is Ack for receipts of this consumer's deliveries.
-func (c *Consumer) AckReceipts(ctx context.Context, receipts []eventstore.Receipt) error {
+func (c *Consumer) AckReceipts(ctx context.Context, receipts []domain.Receipt) error {
 	result, err := c.ack(ctx, settlement{channel: c.channel, actor: c.request.Consumer, receipts: receipts})
 	if err != nil || !c.request.Held {
 		return err
 	}
 	for _, failed := range result.Failed {
-		if failed.Code == eventstore.LeaseLost {
-			return eventstore.NewError(failed.Code, "%s", failed.Message)
+		if failed.Code == domain.LeaseLost {
+			return domain.NewError(failed.Code, "%s", failed.Message)
 		}
 	}
 	return nil

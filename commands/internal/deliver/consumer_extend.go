@@ -10,7 +10,7 @@ import (
 
 	"leat/commands/internal/check"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Extend extends the leases of deliveries from the consumer's queue. If lease is 0, it uses the consumer's lease
@@ -23,7 +23,7 @@ func (c *Consumer) Extend(ctx context.Context, receipts []string, lease time.Dur
 // buffer does not count towards the processing timeout. The callback returns how long a message's handler has been
 // running, or 0 if it has not started.
 func (c *Consumer) ExtendPrefetched(
-	ctx context.Context, receipts []string, lease time.Duration, running func(eventstore.Receipt) time.Duration,
+	ctx context.Context, receipts []string, lease time.Duration, running func(domain.Receipt) time.Duration,
 ) (SettleResult, time.Time, error) {
 	s, err := c.parseSettlement(receipts)
 	if err != nil {
@@ -53,7 +53,7 @@ func (c *Consumer) ExtendPrefetched(
 
 // extend extends leases, and records their new deadlines. The caller holds extensionMu.
 func (c *Consumer) extend(
-	ctx context.Context, s settlement, span pgtype.Interval, running func(eventstore.Receipt) time.Duration,
+	ctx context.Context, s settlement, span pgtype.Interval, running func(domain.Receipt) time.Duration,
 ) (extendResult, error) {
 	mine := c.attemptsByReceipt(s.receipts)
 	var times []pgtype.Interval
@@ -97,10 +97,10 @@ func (c *Consumer) Hold(ctx context.Context) error {
 }
 
 // attemptsByReceipt returns the attempt number of each receipt that is still outstanding, or whose lease may be restarted.
-func (c *Consumer) attemptsByReceipt(receipts []eventstore.Receipt) map[eventstore.Receipt]int {
+func (c *Consumer) attemptsByReceipt(receipts []domain.Receipt) map[domain.Receipt]int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	mine := make(map[eventstore.Receipt]int, len(receipts))
+	mine := make(map[domain.Receipt]int, len(receipts))
 	for _, r := range receipts {
 		if h := c.outstanding.find(r); h.group != nil {
 			mine[r] = h.attempt
@@ -113,20 +113,20 @@ func (c *Consumer) attemptsByReceipt(receipts []eventstore.Receipt) map[eventsto
 
 // recordExtension records the new deadlines after a lease extension, even if the old leases have expired meanwhile. It does so
 // only for this consumer's own receipts, which are the keys of the given map.
-func (c *Consumer) recordExtension(e extendResult, mine map[eventstore.Receipt]int) {
+func (c *Consumer) recordExtension(e extendResult, mine map[domain.Receipt]int) {
 	defer c.signalWindowChanged() // Next must reset its lease expiry timer
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, f := range e.Failed {
-		r, _ := eventstore.ParseReceipt(f.Receipt) // cannot fail: it was formatted from a Receipt
+		r, _ := domain.ParseReceipt(f.Receipt) // cannot fail: it was formatted from a Receipt
 		// Report a failed extension as a lost delivery, unless the message was acked: a handler may ack elsewhere, such
 		// as in a transaction, and keep running.
-		if lost := []eventstore.Receipt{r}; c.outstanding.remove(lost) > 0 && f.Message != failureByOutcome[outcomeAcked].Message {
+		if lost := []domain.Receipt{r}; c.outstanding.remove(lost) > 0 && f.Message != failureByOutcome[outcomeAcked].Message {
 			c.recordRevocation(lost, e.pastProcessingTimeout[r])
 		}
 	}
 	for end, receipts := range e.receiptsByLeaseEnd {
-		receipts = slices.DeleteFunc(receipts, func(r eventstore.Receipt) bool {
+		receipts = slices.DeleteFunc(receipts, func(r domain.Receipt) bool {
 			h, known := c.outstanding.byMessage[r.Message]
 			return mine[r] == 0 || known && h.delivery != r.Delivery
 		})

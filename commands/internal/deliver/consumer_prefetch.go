@@ -6,7 +6,7 @@ import (
 
 	"leat/commands/internal/check"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Only this broker knows which deliveries are prefetched. If it crashes, those that have waited longer than the processing
@@ -20,7 +20,7 @@ const maxPrefetchedBytes = 16 << 20
 //
 //   - While 16 MiB of them wait, the consumer gets no more.
 //   - If their lease runs out, they are released, so that a stalled client costs them no attempt.
-func (c *Consumer) Started(receipts []eventstore.Receipt) {
+func (c *Consumer) Started(receipts []domain.Receipt) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.reportsStarts = true
@@ -86,7 +86,7 @@ func (c *Consumer) releaseOverduePrefetched() {
 }
 
 // overduePrefetched returns the prefetched messages that are past the client's deadline. The caller holds mu.
-func (c *Consumer) overduePrefetched() []eventstore.Receipt {
+func (c *Consumer) overduePrefetched() []domain.Receipt {
 	now := time.Now()
 	return c.prefetched(func(h heldDelivery) bool { return !h.clientDeadline.IsZero() && !now.Before(h.clientDeadline) })
 }
@@ -99,7 +99,7 @@ func (c *Consumer) hasOverduePrefetched() bool {
 
 // unextendedPrefetched returns the prefetched messages that the client should have extended by now. The client libraries
 // do so before half a lease is over.
-func (c *Consumer) unextendedPrefetched() []eventstore.Receipt {
+func (c *Consumer) unextendedPrefetched() []domain.Receipt {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	soon := time.Now().Add(c.Lease() * 2 / 5)
@@ -107,18 +107,18 @@ func (c *Consumer) unextendedPrefetched() []eventstore.Receipt {
 }
 
 // prefetched returns the prefetched messages that match, or none once Close is releasing them. The caller holds mu.
-func (c *Consumer) prefetched(match func(heldDelivery) bool) (receipts []eventstore.Receipt) {
+func (c *Consumer) prefetched(match func(heldDelivery) bool) (receipts []domain.Receipt) {
 	for id, h := range c.outstanding.byMessage {
 		if h.prefetched && !c.closed && match(h) {
-			receipts = append(receipts, eventstore.Receipt{Delivery: h.delivery, Message: id})
+			receipts = append(receipts, domain.Receipt{Delivery: h.delivery, Message: id})
 		}
 	}
 	return receipts
 }
 
 // extendSilently extends the leases of prefetched messages, and notes the deadlines that the client still goes by.
-func (c *Consumer) extendSilently(receipts []eventstore.Receipt) error {
-	deadlines := make(map[eventstore.Receipt]time.Time, len(receipts))
+func (c *Consumer) extendSilently(receipts []domain.Receipt) error {
+	deadlines := make(map[domain.Receipt]time.Time, len(receipts))
 	c.mu.Lock()
 	for _, r := range receipts {
 		if h := c.outstanding.find(r); h.group != nil {
@@ -126,7 +126,7 @@ func (c *Consumer) extendSilently(receipts []eventstore.Receipt) error {
 		}
 	}
 	c.mu.Unlock()
-	notRunning := func(eventstore.Receipt) time.Duration { return 0 }
+	notRunning := func(domain.Receipt) time.Duration { return 0 }
 	s := settlement{channel: c.channel, actor: "leat", receipts: receipts}
 	if _, err := c.extend(c.deliverer.env.Work, s, stmt.Interval(c.nextLease()), notRunning); err != nil {
 		return err

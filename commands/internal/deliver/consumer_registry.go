@@ -14,19 +14,20 @@ import (
 	"leat/commands/internal/stmt"
 	"leat/commands/internal/usage"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
 // consumerRegistry is the registry of this broker's consumers. Their counts are shared with other brokers in leat.queue_uses.
 type consumerRegistry struct {
 	mu              sync.Mutex
-	queues          map[eventstore.ChannelID]*queueConsumers
+	queues          map[domain.ChannelID]*queueConsumers
 	addedSinceCount bool // a consumer was added since the consumers were last counted
 }
 
 // queueConsumers has the consumers of a queue. The mutex of uses guards its fields.
 type queueConsumers struct {
-	queueID          eventstore.ChannelID
+	queueID          domain.ChannelID
 	consumers        []*Consumer   // in the order of their arrival
 	needsSave        bool          // leat.queue_uses does not have these consumers yet
 	ownsSingleActive bool          // no other broker has a single active consumer that registered earlier
@@ -34,7 +35,7 @@ type queueConsumers struct {
 }
 
 // consumersOf returns the consumers of a queue. The caller holds mu.
-func (u *consumerRegistry) consumersOf(id eventstore.ChannelID) *queueConsumers {
+func (u *consumerRegistry) consumersOf(id domain.ChannelID) *queueConsumers {
 	q := u.queues[id]
 	if q == nil {
 		q = &queueConsumers{queueID: id, writeLock: make(chan struct{}, 1)}
@@ -107,11 +108,11 @@ func (u *consumerRegistry) isActive(c *Consumer) bool {
 	return c.queueConsumers.ownsSingleActive && c.queueConsumers.firstSingleActive() == c
 }
 
-func queueInUseError(c *Consumer) *eventstore.Error {
+func queueInUseError(c *Consumer) *domain.Error {
 	if c.request.Exclusive {
-		return eventstore.NewError(eventstore.QueueInUse, "The queue %s has a consumer already, so it cannot have an exclusive one.", c.channel.Name)
+		return domain.NewError(domain.QueueInUse, "The queue %s has a consumer already, so it cannot have an exclusive one.", c.channel.Name)
 	}
-	return eventstore.NewError(eventstore.QueueInUse, "The queue %s has an exclusive consumer.", c.channel.Name)
+	return domain.NewError(domain.QueueInUse, "The queue %s has an exclusive consumer.", c.channel.Name)
 }
 
 // Consumer registrations on a queue are serialized with each other and with its deletion. They commit durably, because
@@ -285,7 +286,7 @@ select (select sum(u.consumers) from leat.queue_uses u where u.broker = $1) is n
 
 // registrationRow is a row of this broker in leat.queue_uses.
 type registrationRow struct {
-	Queue     eventstore.ChannelID
+	Queue     domain.ChannelID
 	Consumers int
 	Since     *time.Time
 	First     bool
@@ -339,7 +340,7 @@ func (dl *Deliverer) reconcileConsumers(ctx context.Context) error {
 	dl.registry.checkLongHeld()
 	for _, q := range dl.registry.outOfSyncQueues(rows) {
 		switch err := dl.saveQueueConsumers(ctx, q); {
-		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueInUse}), core.IsGone(err): // end the consumers: with a full prefetch window, they would not see the error
+		case errors.Is(err, &domain.Error{Code: domain.QueueInUse}), core.IsGone(err): // end the consumers: with a full prefetch window, they would not see the error
 			dl.registry.endConsumers(q, err)
 		default:
 			errs = append(errs, err)
@@ -366,7 +367,7 @@ func (u *consumerRegistry) counts() (queues, consumers int, steady bool) {
 func (u *consumerRegistry) outOfSyncQueues(rows []registrationRow) (wrong []*queueConsumers) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	known := make(map[eventstore.ChannelID]registrationRow, len(rows))
+	known := make(map[domain.ChannelID]registrationRow, len(rows))
 	for _, row := range rows {
 		known[row.Queue] = row
 		u.consumersOf(row.Queue) // creates an entry even if the queue has no local consumers

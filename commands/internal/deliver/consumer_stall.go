@@ -3,7 +3,7 @@ package deliver
 import (
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Pause stops or resumes deliveries to the consumer. A claim that is already running may still deliver
@@ -17,7 +17,7 @@ func (c *Consumer) Pause(paused bool) {
 
 // Revocation lists deliveries that a consumer has lost without settling them.
 type Revocation struct {
-	Receipts []eventstore.Receipt
+	Receipts []domain.Receipt
 	TimedOut bool // they have reached the processing timeout
 }
 
@@ -25,7 +25,7 @@ type Revocation struct {
 func (c *Consumer) OnRevoke(revoked func(Revocation)) { c.onRevoke = revoked }
 
 // recordRevocation records lost deliveries, which are no longer outstanding. The caller holds mu.
-func (c *Consumer) recordRevocation(receipts []eventstore.Receipt, timedOut bool) {
+func (c *Consumer) recordRevocation(receipts []domain.Receipt, timedOut bool) {
 	switch last := len(c.pendingRevocations) - 1; {
 	case len(receipts) == 0:
 	case last >= 0 && c.pendingRevocations[last].TimedOut == timedOut:
@@ -60,7 +60,7 @@ func (c *Consumer) detectExternalRelease(deliveries []Delivery) {
 	for i := range deliveries {
 		d := &deliveries[i]
 		if h := c.outstanding.byMessage[d.MessageID]; h.attempt == d.Attempt {
-			taken := []eventstore.Receipt{{Delivery: h.delivery, Message: d.MessageID}}
+			taken := []domain.Receipt{{Delivery: h.delivery, Message: d.MessageID}}
 			c.outstanding.remove(taken)
 			c.recordRevocation(taken, false)
 			c.coolDownUntil = time.Now().Add(revokeCoolDown)
@@ -80,14 +80,14 @@ func (c *Consumer) endCoolDown() {
 // longHeldDeliveries describes the deliveries that a consumer has held for several seconds, for display in the consumer list. It
 // is empty for most consumers, which therefore cause no writes.
 type longHeldDeliveries struct {
-	oldest          eventstore.Position // the oldest delivery at the last check
-	unchangedChecks int                 // consecutive checks that found the same oldest delivery
+	oldest          domain.Position // the oldest delivery at the last check
+	unchangedChecks int             // consecutive checks that found the same oldest delivery
 	reported        heldMessages
 }
 
 type heldMessages struct {
-	InFlight int                 `json:"inFlight,omitzero"`
-	Delivery eventstore.Position `json:"delivery,omitzero"` // the oldest outstanding delivery
+	InFlight int             `json:"inFlight,omitzero"`
+	Delivery domain.Position `json:"delivery,omitzero"` // the oldest outstanding delivery
 }
 
 // checksUntilLongHeld is for how many periodic checks (reconcileConsumers) a consumer's oldest delivery must stay unsettled before the

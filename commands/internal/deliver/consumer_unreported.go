@@ -3,7 +3,7 @@ package deliver
 import (
 	"sync"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // A client's report that a handler has begun can be stuck behind that very handler: some runtimes write to a socket only
@@ -20,20 +20,20 @@ const (
 // stallStrikes has the evidence that messages stall their consumers unreported. Each broker collects its own.
 type stallStrikes struct {
 	mu        sync.RWMutex
-	byMessage map[eventstore.MessageID]int
+	byMessage map[domain.MessageID]int
 }
 
-func (s *stallStrikes) add(id eventstore.MessageID, strikes int) {
+func (s *stallStrikes) add(id domain.MessageID, strikes int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.byMessage == nil || len(s.byMessage) >= maxStruckMessages {
-		s.byMessage = map[eventstore.MessageID]int{}
+		s.byMessage = map[domain.MessageID]int{}
 	}
 	s.byMessage[id] += strikes
 }
 
 // chargeable returns the receipts of the deliveries that a stall does not spare.
-func (s *stallStrikes) chargeable(deliveries []Delivery) (receipts []eventstore.Receipt) {
+func (s *stallStrikes) chargeable(deliveries []Delivery) (receipts []domain.Receipt) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	for i := range deliveries {
@@ -46,14 +46,14 @@ func (s *stallStrikes) chargeable(deliveries []Delivery) (receipts []eventstore.
 
 // stall is what has become of a consumer's leases since its latest delivery.
 type stall struct {
-	spared    map[eventstore.Receipt]bool // released as prefetched
-	explained bool                        // another message was in a handler, and gets the blame
+	spared    map[domain.Receipt]bool // released as prefetched
+	explained bool                    // another message was in a handler, and gets the blame
 }
 
 // noteSpared records prefetched deliveries that are being released, and are not outstanding any more. The caller holds mu.
-func (c *Consumer) noteSpared(receipts []eventstore.Receipt) {
+func (c *Consumer) noteSpared(receipts []domain.Receipt) {
 	if c.stall.spared == nil {
-		c.stall.spared = map[eventstore.Receipt]bool{}
+		c.stall.spared = map[domain.Receipt]bool{}
 	}
 	for _, r := range receipts {
 		c.stall.spared[r] = true
@@ -65,7 +65,7 @@ func (c *Consumer) noteSpared(receipts []eventstore.Receipt) {
 
 // strikeLateStarts finds the spared deliveries among those that the client now reports as started. That is proof. The caller
 // holds mu.
-func (c *Consumer) strikeLateStarts(started []eventstore.Receipt) {
+func (c *Consumer) strikeLateStarts(started []domain.Receipt) {
 	for _, r := range started {
 		if c.stall.spared[r] {
 			c.deliverer.stallStrikes.add(r.Message, strikesToCharge)

@@ -10,6 +10,7 @@ import (
 	"leat/commands/internal/telemetry"
 	"leat/commands/internal/usage"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Deliverer serves the polls and consumers of one broker, with a dispatcher for each queue.
@@ -27,8 +28,8 @@ type Deliverer struct {
 	roundStatementTimeout time.Duration // statement timeout of a claim in a round
 
 	mu               sync.Mutex
-	dispatchers      map[eventstore.ChannelID]*dispatcher
-	blockedAcks      map[eventstore.ChannelID]*blockedAcks
+	dispatchers      map[domain.ChannelID]*dispatcher
+	blockedAcks      map[domain.ChannelID]*blockedAcks
 	idleAckFlushAt   time.Time     // time of the next or last flush of idle consumers' acks
 	fallbackRunning  bool          // the fallbackCheckLoop goroutine is running
 	fallbackCheckNow chan struct{} // triggers an immediate check for messages that arrived without a wake-up
@@ -38,10 +39,10 @@ type Deliverer struct {
 func New(env *core.Env, tracker *usage.Tracker) *Deliverer {
 	dl := &Deliverer{
 		env: env, usageTracker: tracker,
-		registry:         consumerRegistry{queues: map[eventstore.ChannelID]*queueConsumers{}},
+		registry:         consumerRegistry{queues: map[domain.ChannelID]*queueConsumers{}},
 		slowClaimSlots:   make(chan struct{}, max(1, env.Pool.Config().MaxConns/2)),
-		dispatchers:      map[eventstore.ChannelID]*dispatcher{},
-		blockedAcks:      map[eventstore.ChannelID]*blockedAcks{},
+		dispatchers:      map[domain.ChannelID]*dispatcher{},
+		blockedAcks:      map[domain.ChannelID]*blockedAcks{},
 		blockedAckSlots:  make(chan struct{}, maxConcurrentRounds),
 		fallbackCheckNow: make(chan struct{}, 1),
 
@@ -62,7 +63,7 @@ func (dl *Deliverer) Run(ctx context.Context) error {
 }
 
 // wake makes the dispatchers of these channels look for messages.
-func (dl *Deliverer) wake(channels ...eventstore.ChannelID) {
+func (dl *Deliverer) wake(channels ...domain.ChannelID) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 	for _, id := range channels {

@@ -10,7 +10,7 @@ import (
 	"leat/commands/internal/batch"
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Dispatcher intervals and limits.
@@ -54,7 +54,7 @@ type dispatcher struct {
 	// These fields belong to the dispatcher's goroutine. A publish that delivers directly (Reservation) may use those
 	// that change only under deliverMu.
 	scanStart         scanStartIDs
-	settledPosition   eventstore.Position // no uncommitted message is at or below this position
+	settledPosition   domain.Position // no uncommitted message is at or below this position
 	claimCount        int
 	pendingReleases   sync.WaitGroup // pending releases of messages that were claimed but not handed over
 	fullScanPacer     core.Pacer
@@ -401,7 +401,7 @@ func (d *dispatcher) releaseExcess(w *waiter) {
 
 // releaseUndelivered releases messages that were leased for a waiting poll but not handed to it. The next claim waits
 // for the release, so that it does not deliver later messages first. The caller holds the Deliverer's mu.
-func (d *dispatcher) releaseUndelivered(w *waiter, receipts []eventstore.Receipt) {
+func (d *dispatcher) releaseUndelivered(w *waiter, receipts []domain.Receipt) {
 	if len(receipts) == 0 {
 		return
 	}

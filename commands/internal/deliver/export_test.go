@@ -3,7 +3,7 @@ package deliver
 import (
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Flow exposes the delivery rate tracker to unit tests.
@@ -22,12 +22,12 @@ type Outstanding struct{ o outstandingDeliveries }
 func NewOutstanding() *Outstanding { return &Outstanding{newOutstandingDeliveries()} }
 
 // Add exports add.
-func (o *Outstanding) Add(receipts []eventstore.Receipt, ends time.Time) {
+func (o *Outstanding) Add(receipts []domain.Receipt, ends time.Time) {
 	o.o.add(receipts, leaseEnd{at: ends}, func(int) int { return 1 })
 }
 
 // Remove exports remove.
-func (o *Outstanding) Remove(receipts []eventstore.Receipt) int { return o.o.remove(receipts) }
+func (o *Outstanding) Remove(receipts []domain.Receipt) int { return o.o.remove(receipts) }
 
 // Expire exports expire.
 func (o *Outstanding) Expire(now time.Time) time.Time {
@@ -36,4 +36,4 @@ func (o *Outstanding) Expire(now time.Time) time.Time {
 }
 
 // All exports all.
-func (o *Outstanding) All() []eventstore.Receipt { return o.o.all() }
+func (o *Outstanding) All() []domain.Receipt { return o.o.all() }

@@ -8,7 +8,7 @@ import (
 
 	"leat/commands/internal/check"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // ExtendRequest asks for longer leases.
@@ -69,10 +69,10 @@ func (dl *Deliverer) checkLease(lease time.Duration) (pgtype.Interval, error) {
 // extendResult is the result of extending leases.
 type extendResult struct {
 	SettleResult
-	earliestLeaseEnd   time.Time                         // the earliest new lease deadline, by the database's clock
-	receiptsByLeaseEnd map[leaseEnd][]eventstore.Receipt // the extended receipts, by their new lease deadline
+	earliestLeaseEnd   time.Time                     // the earliest new lease deadline, by the database's clock
+	receiptsByLeaseEnd map[leaseEnd][]domain.Receipt // the extended receipts, by their new lease deadline
 	// pastProcessingTimeout are the failed receipts that are past the processing timeout.
-	pastProcessingTimeout map[eventstore.Receipt]bool
+	pastProcessingTimeout map[domain.Receipt]bool
 }
 
 // extendLeases extends leases. running is nil, or gives for each receipt how long a handler has had the message
@@ -98,8 +98,8 @@ func (dl *Deliverer) extendLeases(
 		return e, err
 	}
 	e.earliestLeaseEnd = asked
-	e.receiptsByLeaseEnd = map[leaseEnd][]eventstore.Receipt{}
-	e.pastProcessingTimeout = map[eventstore.Receipt]bool{}
+	e.receiptsByLeaseEnd = map[leaseEnd][]domain.Receipt{}
+	e.pastProcessingTimeout = map[domain.Receipt]bool{}
 	for i, r := range s.receipts {
 		until := asked
 		if ends != nil {

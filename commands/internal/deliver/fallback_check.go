@@ -6,6 +6,7 @@ import (
 
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // slowLookup is core.SlowScan in SQL.
@@ -68,8 +69,8 @@ func (dl *Deliverer) ensureFallbackCheck() {
 func (dl *Deliverer) fallbackCheckLoop() {
 	defer dl.env.Leave()
 	var (
-		full time.Time           // time of the last check of all queues
-		seen eventstore.Position // the checks have covered all events up to here
+		full time.Time       // time of the last check of all queues
+		seen domain.Position // the checks have covered all events up to here
 		scan eventstore.QuietScan
 	)
 	for {
@@ -93,7 +94,7 @@ func (dl *Deliverer) fallbackCheckLoop() {
 		} else if !dl.isScanDue(&scan, len(queues)) {
 			queues = unchecked
 		}
-		var changed []eventstore.ChannelID
+		var changed []domain.ChannelID
 		known := every < fallbackInterval && len(queues) > fullCheckMaxQueues
 		if known {
 			changed, known = dl.changedQueues(&seen, maxEventsScannedPerQueue*len(queues))
@@ -113,7 +114,7 @@ func (dl *Deliverer) fallbackCheckLoop() {
 }
 
 // recordCheck notes that each of these queues was empty when a check began, or has been woken since.
-func (dl *Deliverer) recordCheck(queues []eventstore.ChannelID, began time.Time) {
+func (dl *Deliverer) recordCheck(queues []domain.ChannelID, began time.Time) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 	for _, id := range queues {
@@ -142,10 +143,10 @@ from (select e.channel_id from leat_core.active_events() e where e.position > $1
 // changedQueues returns the queues that have a dispatcher on this broker and events after the position *seen. It then
 // advances *seen to the settled position. known is false if the list may be incomplete, for
 // example because there were too many events to read.
-func (dl *Deliverer) changedQueues(seen *eventstore.Position, most int) (queues []eventstore.ChannelID, known bool) {
+func (dl *Deliverer) changedQueues(seen *domain.Position, most int) (queues []domain.ChannelID, known bool) {
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
-	var settled eventstore.Position
+	var settled domain.Position
 	err := stmt.Run(ctx, dl.env.Pool, stmt.NoRow(forceIndexScanSQL), stmt.OneRow(settledPositionSQL, nil, &settled),
 		stmt.OneRow(changedQueuesSQL, []any{int64(*seen), int64(most)}, &queues, &known))
 	if err != nil {
@@ -155,12 +156,12 @@ func (dl *Deliverer) changedQueues(seen *eventstore.Position, most int) (queues 
 	*seen = settled
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
-	return slices.DeleteFunc(queues, func(id eventstore.ChannelID) bool { return dl.dispatchers[id] == nil }), known
+	return slices.DeleteFunc(queues, func(id domain.ChannelID) bool { return dl.dispatchers[id] == nil }), known
 }
 
 // sleepingQueues returns the queues whose dispatcher goroutine is asleep, and those among them that have not been checked for
 // messages since it fell asleep. If no dispatcher is asleep, the periodic check (fallbackCheckLoop) stops.
-func (dl *Deliverer) sleepingQueues() (queues, unchecked []eventstore.ChannelID) {
+func (dl *Deliverer) sleepingQueues() (queues, unchecked []domain.ChannelID) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 	for id, d := range dl.dispatchers {
@@ -183,7 +184,7 @@ func (dl *Deliverer) sleepingQueues() (queues, unchecked []eventstore.ChannelID)
 // findReady returns the queues whose dispatchers must be woken: those with deliverable messages, and deleted ones. If
 // the views are lost or the check fails, it returns all queues, so that each dispatcher reports the error to its
 // waiters. It also returns a queue whose own lookups were slow, so that its dispatcher takes over polling it.
-func (dl *Deliverer) findReady(queues []eventstore.ChannelID) (found []eventstore.ChannelID) {
+func (dl *Deliverer) findReady(queues []domain.ChannelID) (found []domain.ChannelID) {
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
 	ids := make([]int32, len(queues))

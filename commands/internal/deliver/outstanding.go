@@ -4,17 +4,17 @@ import (
 	"container/heap"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // outstandingDeliveries are the deliveries that a consumer has to settle. A delivery is not
 // outstanding any more when its lease has ended, or when its message is delivered again.
 type outstandingDeliveries struct {
 	groups    leaseHeap
-	byMessage map[eventstore.MessageID]heldDelivery
+	byMessage map[domain.MessageID]heldDelivery
 	// expired has the attempt numbers of the unsettled deliveries whose expired leases Hold will try to restart. It is nil
 	// unless ConsumeRequest.Held is set.
-	expired map[eventstore.Receipt]int
+	expired map[domain.Receipt]int
 
 	prefetchedBytes int // sum of heldDelivery.prefetchedBytes
 	latestMeanSize  int // of the messages in the latest call of addDeliveries, in bytes
@@ -22,7 +22,7 @@ type outstandingDeliveries struct {
 
 // heldDelivery is the outstanding delivery of a message.
 type heldDelivery struct {
-	delivery eventstore.Position
+	delivery domain.Position
 	attempt  int
 	group    *leaseGroup
 
@@ -40,17 +40,17 @@ type leaseEnd struct {
 // leaseGroup is a group of deliveries whose leases end together.
 type leaseGroup struct {
 	end       leaseEnd
-	receipts  []eventstore.Receipt
+	receipts  []domain.Receipt
 	remaining int // number of receipts that are still outstanding
 	heapIndex int // index in the heap
 }
 
 func newOutstandingDeliveries() outstandingDeliveries {
-	return outstandingDeliveries{byMessage: map[eventstore.MessageID]heldDelivery{}}
+	return outstandingDeliveries{byMessage: map[domain.MessageID]heldDelivery{}}
 }
 
 // find returns the delivery record for a receipt. Its group is nil unless the receipt is outstanding.
-func (o *outstandingDeliveries) find(r eventstore.Receipt) heldDelivery {
+func (o *outstandingDeliveries) find(r domain.Receipt) heldDelivery {
 	if h := o.byMessage[r.Message]; h.delivery == r.Delivery {
 		return h
 	}
@@ -74,7 +74,7 @@ func (o *outstandingDeliveries) addDeliveries(deliveries []Delivery, end leaseEn
 }
 
 // start notes that handlers have begun these deliveries.
-func (o *outstandingDeliveries) start(receipts []eventstore.Receipt) {
+func (o *outstandingDeliveries) start(receipts []domain.Receipt) {
 	for _, r := range receipts {
 		if h := o.find(r); h.prefetched {
 			o.prefetchedBytes -= h.prefetchedBytes
@@ -84,14 +84,14 @@ func (o *outstandingDeliveries) start(receipts []eventstore.Receipt) {
 }
 
 // forget removes a message, but leaves its group to the caller.
-func (o *outstandingDeliveries) forget(id eventstore.MessageID) {
+func (o *outstandingDeliveries) forget(id domain.MessageID) {
 	o.prefetchedBytes -= o.byMessage[id].prefetchedBytes
 	delete(o.byMessage, id)
 }
 
 // add records receipts with their lease deadline, replacing any earlier deadline. attempt returns the attempt number of
 // the i-th receipt.
-func (o *outstandingDeliveries) add(receipts []eventstore.Receipt, end leaseEnd, attempt func(int) int) {
+func (o *outstandingDeliveries) add(receipts []domain.Receipt, end leaseEnd, attempt func(int) int) {
 	group := &leaseGroup{end: end, receipts: receipts, remaining: len(receipts)}
 	for i, r := range receipts {
 		delete(o.expired, r)
@@ -112,7 +112,7 @@ func (o *outstandingDeliveries) add(receipts []eventstore.Receipt, end leaseEnd,
 }
 
 // remove removes receipts, and returns how many of them were outstanding or in expired.
-func (o *outstandingDeliveries) remove(receipts []eventstore.Receipt) (n int) {
+func (o *outstandingDeliveries) remove(receipts []domain.Receipt) (n int) {
 	for _, r := range receipts {
 		if group := o.find(r).group; group != nil {
 			n++
@@ -139,7 +139,7 @@ func (o *outstandingDeliveries) decrementGroup(group *leaseGroup) {
 
 // expire removes deliveries whose lease has expired. It returns the next lease deadline, or the zero time, and the
 // deliveries that reached the processing timeout.
-func (o *outstandingDeliveries) expire(now time.Time) (next time.Time, timedOut []eventstore.Receipt) {
+func (o *outstandingDeliveries) expire(now time.Time) (next time.Time, timedOut []domain.Receipt) {
 	for len(o.groups) > 0 {
 		group := o.groups[0]
 		if now.Before(group.end.at) {
@@ -170,7 +170,7 @@ func (o *outstandingDeliveries) earliestLeaseEnd() time.Time {
 }
 
 // endingBefore returns the deliveries whose lease ends before a time.
-func (o *outstandingDeliveries) endingBefore(end time.Time) (receipts []eventstore.Receipt) {
+func (o *outstandingDeliveries) endingBefore(end time.Time) (receipts []domain.Receipt) {
 	for _, group := range o.groups {
 		if !group.end.at.Before(end) {
 			continue
@@ -188,16 +188,16 @@ func (o *outstandingDeliveries) endingBefore(end time.Time) (receipts []eventsto
 func (o *outstandingDeliveries) len() int { return len(o.byMessage) }
 
 // all returns the outstanding receipts.
-func (o *outstandingDeliveries) all() []eventstore.Receipt {
-	receipts := make([]eventstore.Receipt, 0, len(o.byMessage))
+func (o *outstandingDeliveries) all() []domain.Receipt {
+	receipts := make([]domain.Receipt, 0, len(o.byMessage))
 	for id, h := range o.byMessage {
-		receipts = append(receipts, eventstore.Receipt{Delivery: h.delivery, Message: id})
+		receipts = append(receipts, domain.Receipt{Delivery: h.delivery, Message: id})
 	}
 	return receipts
 }
 
 // oldest returns the earliest outstanding delivery, or 0.
-func (o *outstandingDeliveries) oldest() (delivery eventstore.Position) {
+func (o *outstandingDeliveries) oldest() (delivery domain.Position) {
 	for _, h := range o.byMessage {
 		if delivery == 0 || h.delivery < delivery {
 			delivery = h.delivery

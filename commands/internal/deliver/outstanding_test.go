@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"leat/commands/internal/deliver"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Outstanding deliveries are those that were added, were not removed, and have a valid
@@ -20,10 +20,10 @@ func TestOutstandingProperties(t *testing.T) {
 	start := time.Now()
 	rapid.Check(t, func(t *rapid.T) {
 		have := deliver.NewOutstanding()
-		want := map[eventstore.Receipt]int{} // end of the lease
+		want := map[domain.Receipt]int{} // end of the lease
 		now := 0
-		receipts := rapid.SliceOfNDistinct(rapid.Custom(func(t *rapid.T) eventstore.Receipt {
-			return eventstore.Receipt{Delivery: 1, Message: eventstore.MessageID(rapid.IntRange(1, 30).Draw(t, "id"))}
+		receipts := rapid.SliceOfNDistinct(rapid.Custom(func(t *rapid.T) domain.Receipt {
+			return domain.Receipt{Delivery: 1, Message: domain.MessageID(rapid.IntRange(1, 30).Draw(t, "id"))}
 		}), 0, 10, rapid.ID)
 		at := func(n int) time.Time { return start.Add(time.Duration(n) * time.Second) }
 		t.Repeat(map[string]func(*rapid.T){
@@ -38,14 +38,14 @@ func TestOutstandingProperties(t *testing.T) {
 			"remove": func(t *rapid.T) {
 				for _, r := range receipts.Draw(t, "receipts") {
 					_, there := want[r]
-					require.Equal(t, there, have.Remove([]eventstore.Receipt{r}) == 1)
+					require.Equal(t, there, have.Remove([]domain.Receipt{r}) == 1)
 					delete(want, r)
 				}
 			},
 			"pass": func(t *rapid.T) { now += rapid.IntRange(0, 3).Draw(t, "seconds") },
 			"": func(t *rapid.T) {
 				next := have.Expire(at(now))
-				maps.DeleteFunc(want, func(_ eventstore.Receipt, ends int) bool { return ends <= now })
+				maps.DeleteFunc(want, func(_ domain.Receipt, ends int) bool { return ends <= now })
 				require.ElementsMatch(t, slices.Collect(maps.Keys(want)), have.All())
 				if len(want) == 0 {
 					require.True(t, next.IsZero())

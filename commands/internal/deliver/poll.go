@@ -10,6 +10,7 @@ import (
 	"leat/commands/internal/check"
 	"leat/commands/internal/core"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // PollRequest asks for messages of a queue.
@@ -25,9 +26,9 @@ type PollRequest struct {
 // Delivery is a message that was delivered under a lease. It belongs to the consumer until
 // LeaseUntil. The consumer settles it by its receipt.
 type Delivery struct {
-	Receipt         eventstore.Receipt
-	MessageID       eventstore.MessageID
-	OriginMessageID eventstore.MessageID
+	Receipt         domain.Receipt
+	MessageID       domain.MessageID
+	OriginMessageID domain.MessageID
 	Channel         string
 	PublishedTo     string // the channel to which the message was published first; for a copy, this is another one
 	RoutingKey      string
@@ -38,13 +39,13 @@ type Delivery struct {
 	Attempt         int // 1 at the first delivery
 	PublishedAt     time.Time
 	LeaseUntil      time.Time
-	CausedBy        []eventstore.MessageID // IDs of the messages that caused this one; a copy inherits them from the original
+	CausedBy        []domain.MessageID // IDs of the messages that caused this one; a copy inherits them from the original
 	// Redelivered says that a consumer may have seen the message. It is also true at the first attempt if the message is
 	// older than the last restore or asynchronous failover of the database, which can lose the record of a delivery.
 	Redelivered bool
 	// ProbeFailed says that the message is the probe of a circuit, and that the previous probe of its key has failed.
 	ProbeFailed     bool
-	sourceChannelID eventstore.ChannelID // ID of the channel PublishedTo, if it differs from this queue
+	sourceChannelID domain.ChannelID // ID of the channel PublishedTo, if it differs from this queue
 }
 
 // Poll implements commands.Broker.Poll.
@@ -97,7 +98,7 @@ func (dl *Deliverer) pollOnce(ctx context.Context, req PollRequest, deadline tim
 
 // isTemporary reports whether an error is transient, so that a poll can keep waiting.
 func isTemporary(err error) bool {
-	e, ok := errors.AsType[*eventstore.Error](err)
+	e, ok := errors.AsType[*domain.Error](err)
 	return ok && e.Code.Temporary()
 }
 

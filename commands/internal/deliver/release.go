@@ -7,7 +7,7 @@ import (
 	"leat/commands/internal/check"
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const releaseSQL = `-- commands.release
@@ -54,7 +54,7 @@ func (dl *Deliverer) releaseSettlement(ctx context.Context, s settlement, delay 
 // rewindScan rewinds the next queue scan to before the released messages, so that they are delivered ahead of newer ones.
 // Call it before the release, because a scan may see the messages at once, and again afterwards, in case a scan ran
 // concurrently.
-func (dl *Deliverer) rewindScan(queue eventstore.ChannelID, receipts []eventstore.Receipt) {
+func (dl *Deliverer) rewindScan(queue domain.ChannelID, receipts []domain.Receipt) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 	d := dl.dispatchers[queue]
@@ -74,7 +74,7 @@ const (
 
 // releaseWithRetry releases messages of a consumer that went away. After an error it tries again
 // for a while.
-func (dl *Deliverer) releaseWithRetry(ch core.Channel, consumer string, receipts []eventstore.Receipt) {
+func (dl *Deliverer) releaseWithRetry(ch core.Channel, consumer string, receipts []domain.Receipt) {
 	if len(receipts) == 0 {
 		return
 	}
@@ -108,12 +108,12 @@ func (dl *Deliverer) releaseWithRetry(ch core.Channel, consumer string, receipts
 
 // releaseWithoutOutcomes releases messages, and does not report on each receipt.
 func (dl *Deliverer) releaseWithoutOutcomes(
-	ctx context.Context, queue eventstore.ChannelID, receipts []eventstore.Receipt, actor string,
+	ctx context.Context, queue domain.ChannelID, receipts []domain.Receipt, actor string,
 ) error {
 	deliveries, messages := receiptColumns(receipts)
 	var (
 		statuses []receiptStatus
-		position eventstore.Position
+		position domain.Position
 	)
 	return stmt.QueryRow(ctx, dl.env.Pool, releaseSQL, []any{queue, deliveries, messages, actor, stmt.Interval(0)}, &statuses, &position)
 }

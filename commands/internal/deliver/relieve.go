@@ -13,7 +13,6 @@ import (
 	"leat/commands/internal/core"
 	"leat/commands/internal/points"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
@@ -95,11 +94,11 @@ func (dl *Deliverer) Relieve(ctx context.Context, req RelieveRequest) (result Re
 	case err != nil:
 		return result, err
 	case silent > 0:
-		return result, eventstore.NewError(eventstore.Busy, "A broker of the consumer has not responded. %d messages were released.", result.Released)
+		return result, domain.NewError(domain.Busy, "A broker of the consumer has not responded. %d messages were released.", result.Released)
 	case result == RelieveResult{} && req.Address != "":
-		return result, eventstore.NewError(eventstore.NotFound, "The consumer %q of %s has no connection from %q.", req.Consumer, req.Queue, req.Address)
+		return result, domain.NewError(domain.NotFound, "The consumer %q of %s has no connection from %q.", req.Consumer, req.Queue, req.Address)
 	case result == RelieveResult{}:
-		e := eventstore.NewError(eventstore.NotFound, "No consumer %q is connected to %s, or has messages of it.", req.Consumer, req.Queue)
+		e := domain.NewError(domain.NotFound, "No consumer %q is connected to %s, or has messages of it.", req.Consumer, req.Queue)
 		e.Subcode = domain.SubcodeNoConsumer
 		return result, e
 	}
@@ -147,9 +146,9 @@ func (dl *Deliverer) sendReleaseRequest(ctx context.Context, ch core.Channel, re
 // releaseOrphanedLeases releases the consumer's leases that have no live connection: those from polls or from a closed
 // connection.
 func (dl *Deliverer) releaseOrphanedLeases(ctx context.Context, ch core.Channel, req RelieveRequest) (released int, err error) {
-	var receipts []eventstore.Receipt
+	var receipts []domain.Receipt
 	err = stmt.Run(ctx, dl.env.Pool, stmt.Statement{SQL: consumerLeasesSQL, Args: []any{ch.ID, req.Consumer}, Read: func(rows pgx.Rows) (err error) {
-		receipts, err = pgx.CollectRows(rows, pgx.RowToStructByPos[eventstore.Receipt])
+		receipts, err = pgx.CollectRows(rows, pgx.RowToStructByPos[domain.Receipt])
 		return err
 	}})
 	if err != nil {
@@ -159,7 +158,7 @@ func (dl *Deliverer) releaseOrphanedLeases(ctx context.Context, ch core.Channel,
 }
 
 // releaseInChunks releases any number of messages.
-func (dl *Deliverer) releaseInChunks(ctx context.Context, ch core.Channel, actor string, receipts []eventstore.Receipt) (released int, err error) {
+func (dl *Deliverer) releaseInChunks(ctx context.Context, ch core.Channel, actor string, receipts []domain.Receipt) (released int, err error) {
 	for part := range slices.Chunk(receipts, check.MaxReceipts) {
 		result, err := dl.releaseSettlement(ctx, settlement{channel: ch, actor: actor, receipts: part}, 0)
 		if err != nil {
@@ -185,12 +184,12 @@ where o.broker = $1 and o.request = $2`
 // consumerReleaseRequest is a request to release a consumer's messages: a row of leat.consumer_orders.
 type consumerReleaseRequest struct {
 	Request           string
-	Queue             eventstore.ChannelID
+	Queue             domain.ChannelID
 	Consumer, Address string
 	Disconnect        bool
 	Actor             string
 
-	eventstore.Receipt // if set, the request only revokes this receipt of a cancelled message
+	domain.Receipt // if set, the request only revokes this receipt of a cancelled message
 }
 
 // appliesTo reports whether this request to release a consumer's messages applies to c. It compares only the first 200
@@ -252,7 +251,7 @@ func (dl *Deliverer) releaseConsumers(ctx context.Context, consumers []*Consumer
 		c.recordRevocation(receipts, false)
 		c.mu.Unlock()
 		if o.Disconnect {
-			c.endErr.Store(new(error(eventstore.NewError(eventstore.ConsumerDisconnected, "An operator has disconnected the consumer from %s.", c.channel.Name))))
+			c.endErr.Store(new(error(domain.NewError(domain.ConsumerDisconnected, "An operator has disconnected the consumer from %s.", c.channel.Name))))
 			dl.unregister(c)
 			dl.env.Logger.Info("an operator has disconnected a consumer",
 				"queue", c.channel.Name, "consumer", c.request.Consumer, "address", c.request.Client, "operator", o.Actor)

@@ -6,7 +6,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Limits of direct delivery, in which a publish hands its messages straight to a waiting consumer.
@@ -32,7 +32,7 @@ type Reservation struct {
 //
 // If blocking is true, it first waits for a pending claim that will probably leave such a consumer. Otherwise,
 // on a busy queue, the claim triggered by each publish would prevent direct delivery of the next.
-func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, blocking bool) *Reservation {
+func (dl *Deliverer) Reserve(queue domain.ChannelID, messages int, blocking bool) *Reservation {
 	dl.mu.Lock()
 	d := dl.dispatchers[queue]
 	if d == nil || messages > maxDirectMessages || len(d.waiters) == 0 || time.Now().Before(d.noDirectDeliveryUntil) {

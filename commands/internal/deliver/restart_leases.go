@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // maxLeaseRestarts limits the restarts of a lease, if they also commit slowly.
@@ -56,8 +56,8 @@ cross join lateral leat_core.restart_leases(q.queue, q.deliveries, q.leases, $4)
 
 // renewedLease describes a delivery's renewed lease, as returned by leat_core.restart_leases.
 type renewedLease struct {
-	Delivery eventstore.Position
-	Messages []eventstore.MessageID
+	Delivery domain.Position
+	Messages []domain.MessageID
 	Until    time.Time
 	Left     float64 // remaining lease time in seconds
 }

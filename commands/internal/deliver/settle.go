@@ -10,7 +10,7 @@ import (
 	"leat/commands/internal/check"
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // SettleRequest identifies deliveries of one queue by their receipts. A malformed receipt fails the whole request,
@@ -26,13 +26,13 @@ type SettleResult struct {
 	Settled        int
 	AlreadySettled int // settled before in the same way, or named twice in this request
 	Failed         []FailedReceipt
-	Position       eventstore.Position // upper bound on the positions of the request's events
+	Position       domain.Position // upper bound on the positions of the request's events
 }
 
 // FailedReceipt is a receipt that changed nothing.
 type FailedReceipt struct {
 	Receipt string
-	Code    eventstore.Code // LeaseLost, AlreadySettled or ReceiptUnknown
+	Code    domain.Code // LeaseLost, AlreadySettled or ReceiptUnknown
 	Message string
 }
 
@@ -48,7 +48,7 @@ const (
 type settlement struct {
 	channel        core.Channel
 	actor          string
-	receipts       []eventstore.Receipt
+	receipts       []domain.Receipt
 	duplicateCount int // number of duplicate receipts in the request
 }
 
@@ -66,19 +66,19 @@ func (dl *Deliverer) prepareSettle(ctx context.Context, req SettleRequest) (sett
 func (dl *Deliverer) parseSettlement(req SettleRequest, field string) (settlement, error) {
 	switch n := len(req.Receipts); {
 	case n == 0:
-		return settlement{}, eventstore.NewError(eventstore.BatchEmpty, "The request holds no receipts.")
+		return settlement{}, domain.NewError(domain.BatchEmpty, "The request holds no receipts.")
 	case n > check.MaxReceipts:
-		return settlement{}, eventstore.NewError(eventstore.BatchTooLarge,
+		return settlement{}, domain.NewError(domain.BatchTooLarge,
 			"The request holds %d receipts, more than %d.", n, check.MaxReceipts)
 	}
 	var f check.Faults
 	f.Label("actor", req.Actor)
-	s := settlement{actor: req.Actor, receipts: make([]eventstore.Receipt, 0, len(req.Receipts))}
-	seen := make(map[eventstore.Receipt]struct{}, len(req.Receipts))
+	s := settlement{actor: req.Actor, receipts: make([]domain.Receipt, 0, len(req.Receipts))}
+	seen := make(map[domain.Receipt]struct{}, len(req.Receipts))
 	for i, text := range req.Receipts {
-		receipt, err := eventstore.ParseReceipt(text)
+		receipt, err := domain.ParseReceipt(text)
 		if err != nil {
-			f.Add(eventstore.ReceiptMalformed, i, field, "%.300q is not a receipt: give the receipt of a delivery, such as 57:12", text)
+			f.Add(domain.ReceiptMalformed, i, field, "%.300q is not a receipt: give the receipt of a delivery, such as 57:12", text)
 			continue
 		}
 		if _, ok := seen[receipt]; ok {
@@ -92,7 +92,7 @@ func (dl *Deliverer) parseSettlement(req SettleRequest, field string) (settlemen
 }
 
 // receiptColumns splits receipts into two arrays.
-func receiptColumns(receipts []eventstore.Receipt) (deliveries, messages []int64) {
+func receiptColumns(receipts []domain.Receipt) (deliveries, messages []int64) {
 	deliveries = make([]int64, len(receipts))
 	messages = make([]int64, len(receipts))
 	for i, r := range receipts {
@@ -130,13 +130,13 @@ order by u.n`
 // buildSettleResult builds the result of an ack, nack or release from the status of each receipt. A receipt that was settled
 // earlier with one of the given outcomes counts as an idempotent repeat.
 func (dl *Deliverer) buildSettleResult(
-	ctx context.Context, s settlement, statuses []receiptStatus, position eventstore.Position, same ...string,
+	ctx context.Context, s settlement, statuses []receiptStatus, position domain.Position, same ...string,
 ) (SettleResult, error) {
 	result := SettleResult{AlreadySettled: s.duplicateCount, Position: position}
 	if len(statuses) != len(s.receipts) {
 		return result, fmt.Errorf("settle in %s: got %d statuses for %d receipts", s.channel.Name, len(statuses), len(s.receipts))
 	}
-	var lost []eventstore.Receipt
+	var lost []domain.Receipt
 	for i, status := range statuses {
 		if status == statusSettled {
 			result.Settled++
@@ -181,28 +181,28 @@ const (
 
 // failureByOutcome are the errors of receipts that are not in flight any more, by outcome.
 var failureByOutcome = map[string]FailedReceipt{
-	outcomeInFlight:     {Code: eventstore.LeaseLost, Message: "The lease ended while the message was being settled."},
-	outcomeLeaseExpired: {Code: eventstore.LeaseLost, Message: "The lease has ended. The queue's retry policy decides when the message is delivered again."},
-	outcomeAcked:        {Code: eventstore.AlreadySettled, Message: "The message was already acknowledged."},
-	outcomeRetried:      {Code: eventstore.AlreadySettled, Message: "The message was already nacked for a retry."},
-	outcomeDeadLettered: {Code: eventstore.AlreadySettled, Message: "The message was already dead-lettered."},
-	outcomeDiscarded:    {Code: eventstore.AlreadySettled, Message: "The message was already discarded."},
-	outcomeReleased:     {Code: eventstore.AlreadySettled, Message: "The message was already released."},
-	outcomePurged:       {Code: eventstore.LeaseLost, Message: "The message was cancelled or erased while it was in flight. It is not delivered again."},
-	outcomeWrongQueue:   {Code: eventstore.ReceiptUnknown, Message: "The receipt belongs to another queue."},
-	outcomeUnknown:      {Code: eventstore.ReceiptUnknown, Message: "No delivery of this queue has this receipt."},
+	outcomeInFlight:     {Code: domain.LeaseLost, Message: "The lease ended while the message was being settled."},
+	outcomeLeaseExpired: {Code: domain.LeaseLost, Message: "The lease has ended. The queue's retry policy decides when the message is delivered again."},
+	outcomeAcked:        {Code: domain.AlreadySettled, Message: "The message was already acknowledged."},
+	outcomeRetried:      {Code: domain.AlreadySettled, Message: "The message was already nacked for a retry."},
+	outcomeDeadLettered: {Code: domain.AlreadySettled, Message: "The message was already dead-lettered."},
+	outcomeDiscarded:    {Code: domain.AlreadySettled, Message: "The message was already discarded."},
+	outcomeReleased:     {Code: domain.AlreadySettled, Message: "The message was already released."},
+	outcomePurged:       {Code: domain.LeaseLost, Message: "The message was cancelled or erased while it was in flight. It is not delivered again."},
+	outcomeWrongQueue:   {Code: domain.ReceiptUnknown, Message: "The receipt belongs to another queue."},
+	outcomeUnknown:      {Code: domain.ReceiptUnknown, Message: "No delivery of this queue has this receipt."},
 }
 
 // addOutcome records a receipt whose message was no longer in flight. If its outcome is in the given list, it counts as
 // an idempotent repeat (AlreadySettled). Otherwise it is added to Failed.
-func (r *SettleResult) addOutcome(receipt eventstore.Receipt, outcome string, same []string) {
+func (r *SettleResult) addOutcome(receipt domain.Receipt, outcome string, same []string) {
 	if slices.Contains(same, outcome) {
 		r.AlreadySettled++
 		return
 	}
 	failed, ok := failureByOutcome[outcome]
 	if !ok {
-		failed = FailedReceipt{Code: eventstore.LeaseLost, Message: "The message has left its delivery: " + outcome + "."}
+		failed = FailedReceipt{Code: domain.LeaseLost, Message: "The message has left its delivery: " + outcome + "."}
 	}
 	failed.Receipt = receipt.String()
 	r.Failed = append(r.Failed, failed)

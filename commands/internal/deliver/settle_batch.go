@@ -4,19 +4,19 @@ import (
 	"context"
 
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // settleJob is a statement that nacks, releases or extends deliveries of one queue, and shares a commit with other jobs.
 type settleJob struct {
-	queue     eventstore.ChannelID
-	receipts  []eventstore.Receipt
+	queue     domain.ChannelID
+	receipts  []domain.Receipt
 	isNack    bool
 	statement stmt.Statement
 	evicted   bool // it failed or timed out in a round, which was repeated without it
 
 	statuses []receiptStatus
-	position eventstore.Position
+	position domain.Position
 }
 
 // settleOverhead is how many receipts an ack settles in the time that a settleJob takes for one.
@@ -47,7 +47,7 @@ func lockSettlements(acks []*ackJob, settles []*settleJob, lockTimeout string) [
 	}
 	var (
 		queues, nacked []int32
-		receipts       []eventstore.Receipt
+		receipts       []domain.Receipt
 	)
 	for _, a := range acks {
 		queues = append(queues, int32(a.channel.ID))

@@ -13,6 +13,7 @@ import (
 	"leat/commands/internal/stmt"
 	"leat/commands/internal/usage"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // slowCommitThreshold is how long a commit may take before its leases are restarted.
@@ -20,7 +21,7 @@ const slowCommitThreshold = 500 * time.Millisecond
 
 // handover is what one transaction delivers from one queue. The queue makes no other delivery until await has returned.
 type handover struct {
-	queue   eventstore.ChannelID
+	queue   domain.ChannelID
 	waiters []*waiter
 
 	ready      chan struct{} // closed when the watch of a slow commit is done with the queue; nil after a fast commit
@@ -170,7 +171,7 @@ func (c *commitWatch) execBestEffort(sql string, handovers []*handover, args ...
 
 // mayHaveCommitted reports whether a transaction may have been committed in spite of the error.
 func mayHaveCommitted(err error) bool {
-	e, ok := errors.AsType[*eventstore.Error](err)
+	e, ok := errors.AsType[*domain.Error](err)
 	return ok && e.Uncertain
 }
 

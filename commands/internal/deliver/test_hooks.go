@@ -3,7 +3,7 @@ package deliver
 import (
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Probe lets the tests of package commands observe and hold the dispatchers of a Deliverer.
@@ -72,7 +72,7 @@ func (dl *Probe) HoldClaims() (release func()) {
 }
 
 // Took is the duration of a queue's last full scan. Call it when no poll waits at the queue.
-func (dl *Probe) Took(queue eventstore.ChannelID) time.Duration {
+func (dl *Probe) Took(queue domain.ChannelID) time.Duration {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 	return dl.dispatchers[queue].fullScanPacer.Took
@@ -80,7 +80,7 @@ func (dl *Probe) Took(queue eventstore.ChannelID) time.Duration {
 
 // SkipFullScans suppresses a queue's periodic full scans, which would make a test depend on timing. While the queue's
 // dispatcher is running, it does nothing and returns false.
-func (dl *Probe) SkipFullScans(queue eventstore.ChannelID) bool {
+func (dl *Probe) SkipFullScans(queue domain.ChannelID) bool {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 	d := dl.dispatchers[queue]
@@ -91,6 +91,6 @@ func (dl *Probe) SkipFullScans(queue eventstore.ChannelID) bool {
 }
 
 // FindReady returns the queues that a fallback check would wake.
-func (dl *Probe) FindReady(queues []eventstore.ChannelID) []eventstore.ChannelID {
+func (dl *Probe) FindReady(queues []domain.ChannelID) []domain.ChannelID {
 	return (*Deliverer)(dl).findReady(queues)
 }

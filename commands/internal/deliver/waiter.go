@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"leat/commands/internal/core"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // waiter is a pending poll. The Deliverer's mu guards its fields, except that while claiming is set, the dispatcher has
@@ -20,16 +20,16 @@ type waiter struct {
 	deadline             time.Time
 	wantedMessages       int // how many messages the current claim asks for; at most req.Max
 	deliveries           []Delivery
-	receiptsToRelease    []eventstore.Receipt // leased messages to release, because their payloads exceeded the total size limit
-	leaseEnd             time.Time            // end of the lease, by this broker's clock
-	err                  error                // error of the last attempt
-	claiming             bool                 // a claim is leasing messages for this waiter right now
-	prefetchWindowClosed bool                 // the consumer's prefetch window closed while messages were being leased for it
-	claimAttempted       bool                 // at least one attempt was made
-	removed              bool                 // the waiter has been removed from the dispatcher
-	completed            bool                 // the waiter has its result
-	done                 chan struct{}        // closed when the waiter has its result
-	errChanged           chan struct{}        // for consumers: signals that err is a new temporary error
+	receiptsToRelease    []domain.Receipt // leased messages to release, because their payloads exceeded the total size limit
+	leaseEnd             time.Time        // end of the lease, by this broker's clock
+	err                  error            // error of the last attempt
+	claiming             bool             // a claim is leasing messages for this waiter right now
+	prefetchWindowClosed bool             // the consumer's prefetch window closed while messages were being leased for it
+	claimAttempted       bool             // at least one attempt was made
+	removed              bool             // the waiter has been removed from the dispatcher
+	completed            bool             // the waiter has its result
+	done                 chan struct{}    // closed when the waiter has its result
+	errChanged           chan struct{}    // for consumers: signals that err is a new temporary error
 }
 
 func newWaiter(req PollRequest, deadline time.Time) *waiter {
@@ -222,8 +222,8 @@ func (d *dispatcher) remove(w *waiter) {
 	}
 }
 
-func receiptsOf(deliveries []Delivery) []eventstore.Receipt {
-	receipts := make([]eventstore.Receipt, len(deliveries))
+func receiptsOf(deliveries []Delivery) []domain.Receipt {
+	receipts := make([]domain.Receipt, len(deliveries))
 	for i := range deliveries {
 		receipts[i] = deliveries[i].Receipt
 	}
@@ -232,7 +232,7 @@ func receiptsOf(deliveries []Delivery) []eventstore.Receipt {
 
 // sameCode reports whether two errors have the same code, or neither has a code.
 func sameCode(a, b error) bool {
-	x, _ := errors.AsType[*eventstore.Error](a)
-	y, _ := errors.AsType[*eventstore.Error](b)
+	x, _ := errors.AsType[*domain.Error](a)
+	y, _ := errors.AsType[*domain.Error](b)
 	return (x == nil) == (y == nil) && (x == nil || x.Code == y.Code)
 }

@@ -11,6 +11,7 @@ import (
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/eventstore/spec"
 )
@@ -135,7 +136,7 @@ select count(distinct h.name) from held h`
 // Disconnect ends the subscriptions of a member to the points of a stream, and counts them.
 func Disconnect(ctx context.Context, db stmt.Querier, stream core.Channel, member string) (n int, err error) {
 	if err = stmt.QueryRow(ctx, db, disconnectReadersSQL, []any{stream.ID, member}, &n); err == nil && n == 0 {
-		err = eventstore.NewError(eventstore.NotFound, "No point of %s has a reader %q. leat point show lists the readers.", stream.Name, member)
+		err = domain.NewError(domain.NotFound, "No point of %s has a reader %q. leat point show lists the readers.", stream.Name, member)
 	}
 	return n, err
 }

@@ -16,7 +16,7 @@ import (
 	"leat/commands/internal/batch"
 	"leat/commands/internal/deliver"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
 	"leat/eventstore/priority"
 )
@@ -201,9 +201,9 @@ func (w *writeResult) messageResults(messages int) ([]messageResult, error) {
 	responses := make([]messageResult, messages)
 	for i := range responses {
 		a := &responses[i]
-		a.id = eventstore.MessageID(getCell(w.ids, i))
+		a.id = domain.MessageID(getCell(w.ids, i))
 		if offset := getCell(w.offsets, i); offset.Valid {
-			a.offset = new(eventstore.Offset(offset.Int64))
+			a.offset = new(domain.Offset(offset.Int64))
 		}
 		a.status = cmp.Or(publishStatus(getCell(w.statuses, i)), stored)
 		a.version = getCell(w.versions, i).Int64
@@ -224,13 +224,13 @@ func (w *writeResult) messageResults(messages int) ([]messageResult, error) {
 		}
 	}
 	if w.copyIDs != nil {
-		only := []routedCopy{{channelID: eventstore.ChannelID(w.targetIDs[0]), channelName: w.targetNames[0]}}
+		only := []routedCopy{{channelID: domain.ChannelID(w.targetIDs[0]), channelName: w.targetNames[0]}}
 		for i := range responses {
 			responses[i].routedTo = only
 		}
 	}
 	for i, n := range w.copyMessageIndexes {
-		to := routedCopy{channelID: eventstore.ChannelID(w.copyChannelIDs[i]), deadLettered: getCell(w.copyDeadLettered, i)}
+		to := routedCopy{channelID: domain.ChannelID(w.copyChannelIDs[i]), deadLettered: getCell(w.copyDeadLettered, i)}
 		if at, copied := slices.BinarySearch(w.targetIDs, w.copyChannelIDs[i]); copied {
 			to.channelName = w.targetNames[at]
 		}
@@ -250,8 +250,8 @@ func (a *messageResult) recordArrival(to routedCopy) {
 
 // publishError converts a database error. After a lost connection, it says whether the messages may have been stored.
 func publishError(err error) error {
-	e, ok := errors.AsType[*eventstore.Error](err)
-	if !ok || e.Code != eventstore.DatabaseUnavailable {
+	e, ok := errors.AsType[*domain.Error](err)
+	if !ok || e.Code != domain.DatabaseUnavailable {
 		return err
 	}
 	said := *e

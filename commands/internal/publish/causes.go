@@ -8,7 +8,6 @@ import (
 
 	"leat/commands/internal/check"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
@@ -22,14 +21,14 @@ func (m *Message) checkCauses(f *check.Faults, i int) {
 }
 
 // sortedUnique returns a copy of ids that is sorted and has no repeats.
-func sortedUnique(ids []eventstore.MessageID) []eventstore.MessageID {
+func sortedUnique(ids []domain.MessageID) []domain.MessageID {
 	ids = slices.Clone(ids)
 	slices.Sort(ids)
 	return slices.Compact(ids)
 }
 
 // addCauses stores the CausedBy IDs of message i in the columns of a batch of n messages.
-func (c *publishColumns) addCauses(n, i int, ids []eventstore.MessageID) {
+func (c *publishColumns) addCauses(n, i int, ids []domain.MessageID) {
 	ids = sortedUnique(ids)
 	setCell(&c.causes, n, i, ids)
 	c.latestCause = max(c.latestCause, ids[len(ids)-1])
@@ -39,7 +38,7 @@ func (c *publishColumns) addCauses(n, i int, ids []eventstore.MessageID) {
 
 // moveForeignCauses moves the causes that belong to another log into a header, so that they are never looked up. named is
 // their log unless a message says otherwise. leat_core.place_causes does the same in SQL.
-func (p *submission) moveForeignCauses(own, named eventstore.LogID) {
+func (p *submission) moveForeignCauses(own, named domain.LogID) {
 	cloned := false
 	for _, i := range p.pendingIndexes {
 		m := &p.messages[i]
@@ -54,7 +53,7 @@ func (p *submission) moveForeignCauses(own, named eventstore.LogID) {
 	}
 }
 
-func (m *Message) moveForeignCauses(own, named eventstore.LogID) {
+func (m *Message) moveForeignCauses(own, named domain.LogID) {
 	var text string
 	headers := map[string]json.RawMessage{}
 	_ = json.Unmarshal(m.Headers, &headers) // they are validated, so this only fails if there are none
@@ -87,16 +86,16 @@ const maxMissingCauses = 8
 // of each. For an AMQP request it removes the forbidden IDs instead of failing, because the client may just be echoing
 // a header that the broker added to a delivery.
 func (pub *Publisher) authorizeCauses(ctx context.Context, db stmt.Querier, p *submission, allow func(channel string) error) error {
-	var ids []eventstore.MessageID
+	var ids []domain.MessageID
 	for _, i := range p.pendingIndexes {
 		ids = append(ids, p.messages[i].CausedBy...)
 	}
 	ids = sortedUnique(ids)
 	slices.Reverse(ids) // newest first, so that messages dropped by retention come last
-	refused := map[eventstore.MessageID]bool{}
-	verdicts := map[eventstore.ChannelID]error{}
+	refused := map[domain.MessageID]bool{}
+	verdicts := map[domain.ChannelID]error{}
 	for missing := 0; len(ids) > 0 && missing < maxMissingCauses; missing++ {
-		var channels []eventstore.ChannelID
+		var channels []domain.ChannelID
 		if err := stmt.QueryRow(ctx, db, causeChannelsSQL, []any{ids}, &channels); err != nil {
 			return err
 		}
@@ -125,7 +124,7 @@ func (pub *Publisher) authorizeCauses(ctx context.Context, db stmt.Querier, p *s
 	return nil
 }
 
-func (pub *Publisher) causeChannel(ctx context.Context, db stmt.Querier, id eventstore.ChannelID) (string, error) {
+func (pub *Publisher) causeChannel(ctx context.Context, db stmt.Querier, id domain.ChannelID) (string, error) {
 	if id == 0 {
 		return "", nil
 	}
@@ -133,13 +132,13 @@ func (pub *Publisher) causeChannel(ctx context.Context, db stmt.Querier, id even
 }
 
 // omitCauses removes causes from the pending messages, without changing the caller's slices.
-func (p *submission) omitCauses(ids map[eventstore.MessageID]bool) {
+func (p *submission) omitCauses(ids map[domain.MessageID]bool) {
 	if len(ids) == 0 {
 		return
 	}
 	p.messages = slices.Clone(p.messages)
 	for _, i := range p.pendingIndexes {
 		m := &p.messages[i]
-		m.CausedBy = slices.DeleteFunc(slices.Clone(m.CausedBy), func(id eventstore.MessageID) bool { return ids[id] })
+		m.CausedBy = slices.DeleteFunc(slices.Clone(m.CausedBy), func(id domain.MessageID) bool { return ids[id] })
 	}
 }

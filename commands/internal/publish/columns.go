@@ -8,15 +8,15 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // publishColumns are the parameters of leat_core.write_messages. A column is nil
 // if no message uses it.
 type publishColumns struct {
 	routes
-	channel               eventstore.ChannelID
-	singleTarget          eventstore.ChannelID // the sole target of all messages, sent instead of per-message routes; 0 if there is none
+	channel               domain.ChannelID
+	singleTarget          domain.ChannelID // the sole target of all messages, sent instead of per-message routes; 0 if there is none
 	amqp, refusePerQueue  bool
 	requestNumbers        []int32
 	keys                  []string
@@ -31,8 +31,8 @@ type publishColumns struct {
 	expectedKeyVersions   pgtype.FlatArray[pgtype.Text]
 	expectedBases         pgtype.FlatArray[pgtype.Text]
 	causesJSON            pgtype.FlatArray[pgtype.Text] // each message's CausedBy IDs, as JSON data for its event
-	causes                [][]eventstore.MessageID
-	latestCause           eventstore.MessageID
+	causes                [][]domain.MessageID
+	latestCause           domain.MessageID
 }
 
 func newPublishColumns(jobs []*publishJob) *publishColumns {
@@ -69,7 +69,7 @@ func newPublishColumns(jobs []*publishJob) *publishColumns {
 			if causes := p.messages[i].CausedBy; len(causes) > 0 {
 				c.addCauses(n, len(c.keys), causes)
 			} else if p.defaultCause != 0 {
-				c.addCauses(n, len(c.keys), []eventstore.MessageID{p.defaultCause})
+				c.addCauses(n, len(c.keys), []domain.MessageID{p.defaultCause})
 			}
 			c.add(n, request, p.actor, &p.messages[i])
 		}

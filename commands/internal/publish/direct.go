@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 
 	"leat/commands/internal/deliver"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // maxDirectDeliveryBytes limits the payload bytes of a direct delivery, because they are copied in memory.
@@ -32,14 +32,14 @@ func (x *batchWrite) assignDirectDelivery() {
 	}
 	deliveries := make([]deliver.Delivery, len(w.ids))
 	for i, origin := range w.ids {
-		id := eventstore.MessageID(cmp.Or(getCell(w.copyIDs, i), origin))
+		id := domain.MessageID(cmp.Or(getCell(w.copyIDs, i), origin))
 		headers := getCell(w.headers, i)
 		if headers == nil {
 			headers = json.RawMessage(`{}`)
 		}
 		deliveries[i] = deliver.Delivery{
-			Receipt:   eventstore.Receipt{Delivery: eventstore.Position(w.directDelivery.Int64), Message: id},
-			MessageID: id, OriginMessageID: eventstore.MessageID(origin),
+			Receipt:   domain.Receipt{Delivery: domain.Position(w.directDelivery.Int64), Message: id},
+			MessageID: id, OriginMessageID: domain.MessageID(origin),
 			Channel: x.reservation.Queue(), PublishedTo: x.jobs[0].channel.Name, RoutingKey: c.keys[i],
 			Payload:     append([]byte{}, c.payloads[i]...), // copied, because the publisher may reuse its buffer
 			ContentType: cmp.Or(getCell(c.contentTypes, i).String, JSON), Headers: headers,

@@ -16,6 +16,7 @@ import (
 	"leat/commands/internal/stmt"
 	"leat/commands/internal/usage"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -38,8 +39,8 @@ type DurableAppend struct {
 
 // DurableState is the stream's state after a DurableAppend, even a rejected one.
 type DurableState struct {
-	Channel   eventstore.ChannelID
-	End       eventstore.Offset // offset of the next message
+	Channel   domain.ChannelID
+	End       domain.Offset // offset of the next message
 	Closed    bool
 	Epoch     int64 // the producer's epoch
 	Seq       int64 // sequence number of the producer's last accepted request; -1 if none
@@ -49,7 +50,7 @@ type DurableState struct {
 // checkSequence verifies that the request is the next in sequence.
 func (a *DurableAppend) checkSequence(s *DurableState, last string) error {
 	if a.Producer != "" && a.Epoch < s.Epoch {
-		return eventstore.NewError(eventstore.ProducerRefused, "The producer has begun epoch %d, so requests of epoch %d are too late.", s.Epoch, a.Epoch)
+		return domain.NewError(domain.ProducerRefused, "The producer has begun epoch %d, so requests of epoch %d are too late.", s.Epoch, a.Epoch)
 	}
 	s.Duplicate = a.Producer != "" && a.Epoch == s.Epoch && a.Seq <= s.Seq || s.Closed && len(a.Messages) == 0
 	next := s.Seq + 1
@@ -60,13 +61,13 @@ func (a *DurableAppend) checkSequence(s *DurableState, last string) error {
 	case s.Duplicate:
 		return nil
 	case s.Closed:
-		return eventstore.NewError(eventstore.StreamIsClosed, "The stream %q is closed: it takes no more messages.", a.Stream)
+		return domain.NewError(domain.StreamIsClosed, "The stream %q is closed: it takes no more messages.", a.Stream)
 	case a.Producer != "" && a.Seq != next && a.Epoch > s.Epoch:
-		return eventstore.NewError(eventstore.InvalidRequest, "The first request of an epoch has the number 0, not %d.", a.Seq)
+		return domain.NewError(domain.InvalidRequest, "The first request of an epoch has the number 0, not %d.", a.Seq)
 	case a.Producer != "" && a.Seq != next:
-		return eventstore.NewError(eventstore.SequenceConflict, "The next request of the producer has the number %d, not %d.", next, a.Seq)
+		return domain.NewError(domain.SequenceConflict, "The next request of the producer has the number %d, not %d.", next, a.Seq)
 	case a.StreamSeq != "" && a.StreamSeq <= last:
-		return eventstore.NewError(eventstore.SequenceConflict, "The last Stream-Seq was %q, and %q is not greater.", last, a.StreamSeq)
+		return domain.NewError(domain.SequenceConflict, "The last Stream-Seq was %q, and %q is not greater.", last, a.StreamSeq)
 	}
 	return nil
 }
@@ -123,7 +124,7 @@ func (pub *Publisher) AppendDurable(ctx context.Context, a DurableAppend) (s Dur
 	delay := blockedBackoff.Min
 	for {
 		s, err = pub.tryAppendDurable(ctx, &a)
-		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Now().After(deadline) {
+		if !errors.Is(err, &domain.Error{Code: domain.Busy}) || time.Now().After(deadline) {
 			return s, err
 		}
 		if err := pub.env.Pause(ctx, delay); err != nil {
@@ -176,7 +177,7 @@ func (pub *Publisher) appendDurable(ctx context.Context, tx pgx.Tx, a *DurableAp
 		if err != nil {
 			return s, err
 		}
-		s.End += eventstore.Offset(len(a.Messages))
+		s.End += domain.Offset(len(a.Messages))
 	}
 	var notes []stmt.Statement
 	if a.Producer != "" {
@@ -195,7 +196,7 @@ func (pub *Publisher) appendDurable(ctx context.Context, tx pgx.Tx, a *DurableAp
 }
 
 // publishToLockedStream publishes to a stream in a transaction that has already locked or created the stream.
-func (pub *Publisher) publishToLockedStream(ctx context.Context, tx pgx.Tx, stream eventstore.ChannelID, req PublishRequest) (job publishJob, err error) {
+func (pub *Publisher) publishToLockedStream(ctx context.Context, tx pgx.Tx, stream domain.ChannelID, req PublishRequest) (job publishJob, err error) {
 	if ch, err := pub.env.Channels.Find(ctx, tx, req.Channel); err == nil && ch.ID != stream {
 		pub.env.Channels.Forget(req.Channel) // the stream was recreated
 	}
@@ -221,8 +222,8 @@ type DurableSpec struct {
 	Closed      bool      // the stream takes no more messages
 
 	// To fork a stream, set Source: the new stream starts with its messages between the offsets First and End.
-	Source     eventstore.ChannelID
-	First, End eventstore.Offset
+	Source     domain.ChannelID
+	First, End domain.Offset
 }
 
 // Statements for forking a stream. beginForkSQL makes the fork start at the same offset as its source.
@@ -269,7 +270,7 @@ func (pub *Publisher) DeclareDurable(ctx context.Context, actor string, declared
 	}
 	defer leave()
 	if n := declared.End - declared.First; n > check.MaxFork {
-		return false, eventstore.NewError(eventstore.BatchTooLarge, "A fork can have %d messages of its source, not %d.", check.MaxFork, n)
+		return false, domain.NewError(domain.BatchTooLarge, "A fork can have %d messages of its source, not %d.", check.MaxFork, n)
 	}
 	err = pgx.BeginFunc(ctx, pub.env.Pool, func(tx pgx.Tx) error {
 		if declared.Stream.Fork != nil {
@@ -291,23 +292,23 @@ func (pub *Publisher) DeclareDurable(ctx context.Context, actor string, declared
 }
 
 // populateNewStream gives a new stream its messages.
-func (pub *Publisher) populateNewStream(ctx context.Context, tx pgx.Tx, actor string, stream eventstore.ChannelID, spec *DurableSpec) error {
+func (pub *Publisher) populateNewStream(ctx context.Context, tx pgx.Tx, actor string, stream domain.ChannelID, spec *DurableSpec) error {
 	if fork := spec.Stream.Fork; fork != nil {
 		var erased bool
 		if err := stmt.Run(ctx, tx, stmt.NoRow(beginForkSQL, stream, spec.First, actor), stmt.OneRow(forkPointErasedSQL, []any{spec.Source, spec.End}, &erased)); err != nil {
 			return err
 		}
 		if erased && fork.SubOffset > 0 && spec.End == fork.Offset {
-			return eventstore.NewError(eventstore.EventsGone, "The message in which the fork begins was erased.")
+			return domain.NewError(domain.EventsGone, "The message in which the fork begins was erased.")
 		}
 		for at := spec.First; at < spec.End; at += forkPageSize {
-			var copied eventstore.Offset
+			var copied domain.Offset
 			page := min(forkPageSize, spec.End-at)
 			if err := stmt.QueryRow(ctx, tx, forkSQL, []any{stream, spec.Source, at, page, actor}, &copied); err != nil {
 				return err
 			}
 			if copied != page {
-				return eventstore.NewError(eventstore.EventsGone, "Messages of the source have left the log.")
+				return domain.NewError(domain.EventsGone, "Messages of the source have left the log.")
 			}
 		}
 	}

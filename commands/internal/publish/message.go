@@ -8,7 +8,7 @@ import (
 
 	"leat/commands/internal/check"
 	"leat/commands/internal/core"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // JSON is the default content type.
@@ -45,7 +45,7 @@ type Message struct {
 	ExpectedBasis string
 	// CausedBy holds the IDs of up to 100 earlier messages that caused this one. Deduplication ignores it when
 	// comparing messages.
-	CausedBy []eventstore.MessageID
+	CausedBy []domain.MessageID
 }
 
 // approxBytes is roughly the size of the message on the wire.
@@ -111,13 +111,13 @@ func withoutRejectedOptions(messages []Message, ch core.Channel) []Message {
 
 func (m *Message) check(f *check.Faults, i int, ch core.Channel, now time.Time, most messageLimits) {
 	if len(m.Payload) > most.maxPayloadBytes {
-		f.Add(eventstore.PayloadTooLarge, i, "payload", "is %d bytes, more than %d", len(m.Payload), most.maxPayloadBytes)
+		f.Add(domain.PayloadTooLarge, i, "payload", "is %d bytes, more than %d", len(m.Payload), most.maxPayloadBytes)
 	}
 	f.Key(i, "routingKey", m.RoutingKey)
 	f.Text(i, "contentType", m.ContentType, check.MaxLabel)
 	f.Text(i, "dedupId", m.DedupID, check.MaxLabel)
 	if len(m.Headers) > most.maxHeaderBytes {
-		f.Add(eventstore.HeadersTooLarge, i, "headers", "are %d bytes, more than %d", len(m.Headers), most.maxHeaderBytes)
+		f.Add(domain.HeadersTooLarge, i, "headers", "are %d bytes, more than %d", len(m.Headers), most.maxHeaderBytes)
 	} else if err := check.Headers(m.Headers); err != nil {
 		f.Invalid(i, "headers", "%v", err)
 	}

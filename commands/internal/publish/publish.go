@@ -13,7 +13,7 @@ import (
 	"leat/commands/internal/check"
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/priority"
 	"leat/eventstore/supervise"
 )
@@ -40,30 +40,30 @@ type PublishRequest struct {
 	// Its error refuses the whole request; with AMQP, it only omits that cause. nil allows all causes.
 	AllowCause func(channel string) error
 	// CauseLog is the log that the causes belong to, unless a message has the header leat-log. Default: this log.
-	CauseLog eventstore.LogID
+	CauseLog domain.LogID
 }
 
 // Published is the outcome of one message.
 type Published struct {
-	MessageID       eventstore.MessageID // for a duplicate, the ID of the original message
-	OriginMessageID eventstore.MessageID
+	MessageID       domain.MessageID // for a duplicate, the ID of the original message
+	OriginMessageID domain.MessageID
 	// Offset is the message's place in a stream. A duplicate has the offset of the first
 	// message. It is nil in other channels, and if the first message has left the log.
-	Offset         *eventstore.Offset
-	Duplicate      bool              // the dedupId was used before, for a message with the same content
-	DeadLettered   bool              // the message went to the dead letters at once, because the circuit of its key is not closed
-	RoutedTo       []string          // channels that got a copy through links
-	DeadLetteredIn []string          // channels in RoutedTo where the copy went to the dead letters at once
-	Err            *eventstore.Error // why the message was not stored; only in a partial request
-	Version        int64             // the message's version in a versioned stream; otherwise 0
-	PublishedAt    time.Time         // set for the new messages of a request whose first message has an ExpectedBasis
-	Warning        string            // set if the message expires before it is due
+	Offset         *domain.Offset
+	Duplicate      bool          // the dedupId was used before, for a message with the same content
+	DeadLettered   bool          // the message went to the dead letters at once, because the circuit of its key is not closed
+	RoutedTo       []string      // channels that got a copy through links
+	DeadLetteredIn []string      // channels in RoutedTo where the copy went to the dead letters at once
+	Err            *domain.Error // why the message was not stored; only in a partial request
+	Version        int64         // the message's version in a versioned stream; otherwise 0
+	PublishedAt    time.Time     // set for the new messages of a request whose first message has an ExpectedBasis
+	Warning        string        // set if the message expires before it is due
 }
 
 // PublishResult has the outcomes in the order of the request.
 type PublishResult struct {
 	Messages []Published
-	Position eventstore.Position // upper bound on the positions of the request's events
+	Position domain.Position // upper bound on the positions of the request's events
 }
 
 // Publish implements commands.Broker.Publish.
@@ -182,9 +182,9 @@ func ClockFor(ctx context.Context, db stmt.Querier, messages []Message) (now tim
 func (pub *Publisher) checkBatch(req PublishRequest, maxMessages int) error {
 	switch n := len(req.Messages); {
 	case n == 0 && len(req.ExpectedVersions) == 0:
-		return eventstore.NewError(eventstore.BatchEmpty, "The request holds no messages.")
+		return domain.NewError(domain.BatchEmpty, "The request holds no messages.")
 	case n > maxMessages:
-		return eventstore.NewError(eventstore.BatchTooLarge,
+		return domain.NewError(domain.BatchTooLarge,
 			"The request holds %d messages; at most %d fit into one. Send several requests.", n, maxMessages)
 	}
 	bytes, expansion := 0, 0
@@ -194,11 +194,11 @@ func (pub *Publisher) checkBatch(req PublishRequest, maxMessages int) error {
 		expansion += check.Expansion(m.Headers)
 	}
 	if bytes > check.MaxRequestBytes {
-		return eventstore.NewError(eventstore.BatchTooLarge,
+		return domain.NewError(domain.BatchTooLarge,
 			"The messages of the request have %d bytes; at most %d fit into one request. Send several.", bytes, check.MaxRequestBytes)
 	}
 	if expansion > check.MaxRequestBytes {
-		return eventstore.NewError(eventstore.BatchTooLarge,
+		return domain.NewError(domain.BatchTooLarge,
 			"Written out in full, the numbers in the headers add more than %d bytes to the request. Send several.", check.MaxRequestBytes)
 	}
 	var f check.Faults
@@ -228,7 +228,7 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 		}
 		job := &publishJob{submission: p, routes: routes}
 		switch err := pub.coalescerFor(job, held, retry).Submit(ctx, job); {
-		case errors.Is(err, &eventstore.Error{Code: eventstore.Busy}):
+		case errors.Is(err, &domain.Error{Code: domain.Busy}):
 			held = true
 		case err != nil:
 			return p.fail(publishError(err))
@@ -299,7 +299,7 @@ func (pub *Publisher) reloadChannel(ctx context.Context, p *submission) error {
 
 // wakeConsumers wakes the consumers of the channels where jobs have stored messages that can be delivered now.
 func (pub *Publisher) wakeConsumers(jobs ...*publishJob) {
-	ready := map[eventstore.ChannelID]struct{}{}
+	ready := map[domain.ChannelID]struct{}{}
 	for _, job := range jobs {
 		if job.needsEarlySweep {
 			pub.env.Alarm.Set()

@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"leat/commands/internal/core"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // producer is a publisher of a channel.
 type producer struct {
-	channel eventstore.ChannelID
+	channel domain.ChannelID
 	name    string
 }
 
@@ -69,7 +69,7 @@ func (pub *Publisher) checkRate(ch core.Channel, actor string, messages int) err
 	if wait == 0 {
 		return nil
 	}
-	e := eventstore.NewError(eventstore.RateExceeded, "The producer %q may publish %v messages per second to %s.",
+	e := domain.NewError(domain.RateExceeded, "The producer %q may publish %v messages per second to %s.",
 		producerOf(actor), ch.PublishRate, ch.Name)
 	e.RetryAfter = wait
 	return e
@@ -84,7 +84,7 @@ func (pub *Publisher) rateLimitRefunder(p *submission, actor string) func(error)
 	who := producer{p.channel.ID, producerOf(actor)}
 	charged := len(p.pendingIndexes)
 	return func(err error) {
-		if e, ok := errors.AsType[*eventstore.Error](err); err != nil && (!ok || e.Uncertain) {
+		if e, ok := errors.AsType[*domain.Error](err); err != nil && (!ok || e.Uncertain) {
 			return
 		}
 		pub.producerRates.mu.Lock()

@@ -6,7 +6,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/priority"
 )
 
@@ -42,7 +42,7 @@ func (s *Staged) Detach() { s.submission.detach() }
 func (s *Staged) Refused() bool { return s.refused }
 
 // begin starts an attempt, on a copy of the submission.
-func (s *Staged) begin(input eventstore.MessageID) *submission {
+func (s *Staged) begin(input domain.MessageID) *submission {
 	s.job = &publishJob{submission: new(*s.submission)}
 	s.job.defaultCause = input
 	return s.job.submission
@@ -50,7 +50,7 @@ func (s *Staged) begin(input eventstore.MessageID) *submission {
 
 // Write stores the messages in tx. A nonzero input becomes the cause of each message without CausedBy. Write may be
 // called again after a rollback.
-func (s *Staged) Write(ctx context.Context, tx pgx.Tx, input eventstore.MessageID) (PublishResult, error) {
+func (s *Staged) Write(ctx context.Context, tx pgx.Tx, input domain.MessageID) (PublishResult, error) {
 	p := s.begin(input)
 	if len(p.messages) == 0 {
 		return p.checkVersionsOnly(ctx, tx, true)

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Group holds the publishes of transactions that share a commit. Publishes to the same channel share a statement, as long as that
@@ -24,7 +24,7 @@ func KeepsOrder(publishes []*Staged) bool {
 
 // Add adds the publishes of a transaction. A nonzero input becomes the cause of each message without CausedBy. With follows,
 // they are written after those of all earlier transactions.
-func (g *Group) Add(publishes []*Staged, input eventstore.MessageID, follows bool) {
+func (g *Group) Add(publishes []*Staged, input domain.MessageID, follows bool) {
 	for _, s := range publishes {
 		s.begin(input)
 	}

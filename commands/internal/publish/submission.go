@@ -11,7 +11,7 @@ import (
 	"leat/commands/internal/check"
 	"leat/commands/internal/core"
 	"leat/commands/internal/telemetry"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // submission is a publish in progress. Some of its messages have an outcome, and the others are pending.
@@ -22,9 +22,9 @@ type submission struct {
 	detached         bool // messages shares no memory with the caller
 	allowPartial     bool
 	viaAMQP          bool
-	defaultCause     eventstore.MessageID // default cause for messages without CausedBy; 0: none
-	expectedVersions string               // ExpectedVersions as JSON
-	checkedAt        time.Time            // the result of ClockFor
+	defaultCause     domain.MessageID // default cause for messages without CausedBy; 0: none
+	expectedVersions string           // ExpectedVersions as JSON
+	checkedAt        time.Time        // the result of ClockFor
 	outcomes         []Published
 	pendingIndexes   []int // indexes of messages that have no outcome yet
 	pendingCount     int   // number of pending messages
@@ -33,7 +33,7 @@ type submission struct {
 	needsEarlySweep  bool   // at least one message has a short TTL or delay
 	channelGone      bool   // the cached channel ID no longer exists
 	unsizedQueue     string // a queue with a limit whose size the last attempt could not know, because of a rebuild
-	position         eventstore.Position
+	position         domain.Position
 	refusalReasons   check.Faults // why the request was refused
 	storedCount      int          // number of messages that were stored
 }
@@ -58,10 +58,10 @@ const (
 
 // messageResult is the outcome of one transaction for one message.
 type messageResult struct {
-	id                 eventstore.MessageID
+	id                 domain.MessageID
 	status             publishStatus
-	deadLettered       bool               // the message went to the dead letters
-	offset             *eventstore.Offset // set only in a stream
+	deadLettered       bool           // the message went to the dead letters
+	offset             *domain.Offset // set only in a stream
 	routedTo           []routedCopy
 	refusingQueueOrKey string // the queue's name for queueFull, overLimit and busy during a rebuild; the routing key for versionConflict
 	version            int64  // the message's version, or the key's current version for versionConflict
@@ -70,7 +70,7 @@ type messageResult struct {
 
 // routedCopy is a channel that got a copy.
 type routedCopy struct {
-	channelID    eventstore.ChannelID
+	channelID    domain.ChannelID
 	channelName  string
 	deadLettered bool // the copy went to the dead letters
 }
@@ -95,7 +95,7 @@ func (p *submission) detach() {
 }
 
 // refuse notes why a message was not stored.
-func (p *submission) refuse(i int, e eventstore.Error) {
+func (p *submission) refuse(i int, e domain.Error) {
 	p.outcomes[i].Err = &e
 	if !p.allowPartial && !p.refusalReasons.Full() {
 		p.refusalReasons.List = append(p.refusalReasons.List, e)
@@ -173,14 +173,14 @@ func (p *submission) recordOutcome(i int, a messageResult) bool {
 			}
 		}
 		p.outcomes[i] = outcome
-		p.position = max(p.position, eventstore.Position(a.id))
+		p.position = max(p.position, domain.Position(a.id))
 		if a.refusingQueueOrKey != "" && p.refusesPerQueue() {
 			return p.refuseRequest(i, queueFullError(a.refusingQueueOrKey))
 		}
 		return true
 	case dedupConflict:
-		p.refuse(i, eventstore.Error{
-			Code: eventstore.DedupConflict, Index: i, Field: "dedupId",
+		p.refuse(i, domain.Error{
+			Code: domain.DedupConflict, Index: i, Field: "dedupId",
 			Message: "was used for message " + a.id.String() + ", which has other content",
 		})
 		p.outcomes[i].MessageID = a.id
@@ -193,15 +193,15 @@ func (p *submission) recordOutcome(i int, a messageResult) bool {
 		p.refuse(i, notVersionedError(i, "expectedVersion"))
 		return true
 	case causeUnknown:
-		p.refuse(i, eventstore.Error{Code: eventstore.InvalidField, Index: i, Field: "causedBy", Message: "has an id that no earlier message can have"})
+		p.refuse(i, domain.Error{Code: domain.InvalidField, Index: i, Field: "causedBy", Message: "has an id that no earlier message can have"})
 		return true
 	case queueFull:
 		return p.refuseRequest(i, queueFullError(a.refusingQueueOrKey))
 	case overLimit:
-		return p.refuseRequest(i, eventstore.NewError(eventstore.BatchTooLarge,
+		return p.refuseRequest(i, domain.NewError(domain.BatchTooLarge,
 			"The request is larger than the limit of the queue %s. Send several requests.", a.refusingQueueOrKey))
 	case producerRefused:
-		return p.refuseRequest(i, eventstore.NewError(eventstore.ProducerRefused,
+		return p.refuseRequest(i, domain.NewError(domain.ProducerRefused,
 			"The channel %s does not take messages of the producer %q.", p.channel.Name, producerOf(p.actor)))
 	case channelGone:
 		p.channelGone = true
@@ -215,15 +215,15 @@ func (p *submission) recordOutcome(i int, a messageResult) bool {
 // refusesPerQueue reports whether a full queue refuses only its own copy of a message.
 func (p *submission) refusesPerQueue() bool { return p.viaAMQP && p.allowPartial }
 
-func queueFullError(name string) *eventstore.Error {
-	e := eventstore.NewError(eventstore.QueueFull, "The queue %s is full.", name)
-	e.RetryAfter = eventstore.RetryFull
+func queueFullError(name string) *domain.Error {
+	e := domain.NewError(domain.QueueFull, "The queue %s is full.", name)
+	e.RetryAfter = domain.RetryFull
 	return e
 }
 
 // refuseRequest notes an error that concerns the whole request, or a single message if the request is
 // partial.
-func (p *submission) refuseRequest(i int, e *eventstore.Error) (settled bool) {
+func (p *submission) refuseRequest(i int, e *domain.Error) (settled bool) {
 	if p.allowPartial {
 		e.Index = i
 	}
@@ -261,14 +261,14 @@ func (p *submission) refusePendingAsBusy() {
 		reason = "The queue " + p.unsizedQueue + " has a limit, and its size is unknown until the queue views are rebuilt."
 	}
 	for _, i := range p.pendingIndexes {
-		p.refuse(i, eventstore.Error{Code: eventstore.Busy, Index: i, RetryAfter: time.Second, Message: reason})
+		p.refuse(i, domain.Error{Code: domain.Busy, Index: i, RetryAfter: time.Second, Message: reason})
 	}
 	p.pendingIndexes = nil
 }
 
 // fail ends a publish with an error. If some messages are already stored, the error is reported only for the rest.
 func (p *submission) fail(err error) (PublishResult, error) {
-	e, ok := errors.AsType[*eventstore.Error](err)
+	e, ok := errors.AsType[*domain.Error](err)
 	if !ok || !p.allowPartial || p.position == 0 {
 		return PublishResult{}, err
 	}

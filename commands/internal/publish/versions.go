@@ -8,16 +8,15 @@ import (
 	"leat/commands/internal/check"
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
 const maxExpectedVersions = 1000
 
 // notVersionedError refuses an expected version in a channel that has no versions.
-func notVersionedError(index int, field string) eventstore.Error {
-	return eventstore.Error{
-		Code: eventstore.InvalidField, Subcode: domain.SubcodeNotVersioned, Index: index, Field: field,
+func notVersionedError(index int, field string) domain.Error {
+	return domain.Error{
+		Code: domain.InvalidField, Subcode: domain.SubcodeNotVersioned, Index: index, Field: field,
 		Message: "needs a stream with the policy versioned",
 	}
 }
@@ -65,7 +64,7 @@ func basisArray(basis string) string {
 }
 
 // conflictError returns the version conflict of message i. If the key is at the expected version, the basis has caused it.
-func (m *Message) conflictError(i int, key string, version int64) eventstore.Error {
+func (m *Message) conflictError(i int, key string, version int64) domain.Error {
 	e := versionConflictError(i, key, version)
 	if m.ExpectedBasis != "" && key == m.RoutingKey && version == *m.ExpectedVersion {
 		e.Field = "expectedBasis"
@@ -75,9 +74,9 @@ func (m *Message) conflictError(i int, key string, version int64) eventstore.Err
 }
 
 // versionConflictError returns the error of message i, whose request expected another version of a key.
-func versionConflictError(i int, key string, version int64) eventstore.Error {
-	return eventstore.Error{
-		Code: eventstore.VersionConflict, Index: i, Current: &eventstore.KeyVersion{RoutingKey: key, Version: version},
+func versionConflictError(i int, key string, version int64) domain.Error {
+	return domain.Error{
+		Code: domain.VersionConflict, Index: i, Current: &domain.KeyVersion{RoutingKey: key, Version: version},
 		Message: fmt.Sprintf("The key %q is at version %d, not at the expected one.", key, version),
 	}
 }

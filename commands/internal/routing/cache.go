@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -20,7 +20,7 @@ const (
 // Cache holds the compiled routing tables of the channels that a broker publishes to. Its zero value is ready for use.
 type Cache struct {
 	mu           sync.Mutex
-	entries      map[eventstore.ChannelID]*entry
+	entries      map[domain.ChannelID]*entry
 	lastEviction time.Time
 }
 
@@ -33,7 +33,7 @@ type entry struct {
 }
 
 // Get returns the table of a channel, and loads it if necessary. nil leaves the routing to the database.
-func (c *Cache) Get(ctx context.Context, pool *pgxpool.Pool, source eventstore.ChannelID) (*Table, error) {
+func (c *Cache) Get(ctx context.Context, pool *pgxpool.Pool, source domain.ChannelID) (*Table, error) {
 	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -60,7 +60,7 @@ func (c *Cache) Get(ctx context.Context, pool *pgxpool.Pool, source eventstore.C
 }
 
 // Outdated evicts a channel's cached routing table after the database has reported it as stale.
-func (c *Cache) Outdated(source eventstore.ChannelID, table *Table) {
+func (c *Cache) Outdated(source domain.ChannelID, table *Table) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e := c.entries[source]; e != nil && e.table == table {
@@ -69,15 +69,15 @@ func (c *Cache) Outdated(source eventstore.ChannelID, table *Table) {
 	}
 }
 
-func (c *Cache) entry(source eventstore.ChannelID, now time.Time) *entry {
+func (c *Cache) entry(source domain.ChannelID, now time.Time) *entry {
 	if now.Sub(c.lastEviction) > evictAfterIdle {
-		maps.DeleteFunc(c.entries, func(_ eventstore.ChannelID, e *entry) bool { return e.lastUsed.Before(c.lastEviction) })
+		maps.DeleteFunc(c.entries, func(_ domain.ChannelID, e *entry) bool { return e.lastUsed.Before(c.lastEviction) })
 		c.lastEviction = now
 	}
 	e := c.entries[source]
 	if e == nil {
 		if c.entries == nil {
-			c.entries = map[eventstore.ChannelID]*entry{}
+			c.entries = map[domain.ChannelID]*entry{}
 		}
 		e = &entry{}
 		c.entries[source] = e

@@ -7,6 +7,7 @@ import (
 
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/matching"
 )
 
@@ -32,7 +33,7 @@ join leat.route_versions v on v.channel_id = $1`
 type linkRow struct {
 	Version         int64
 	ID              int32
-	Source, Target  eventstore.ChannelID
+	Source, Target  domain.ChannelID
 	Match, Pattern  string
 	Headers         []byte
 	AnyHeader, AMQP bool
@@ -41,14 +42,14 @@ type linkRow struct {
 }
 
 // Load compiles the routes of a channel. It returns nil if no enabled link leads from there.
-func Load(ctx context.Context, db stmt.Querier, source eventstore.ChannelID) (*Table, error) {
+func Load(ctx context.Context, db stmt.Querier, source domain.ChannelID) (*Table, error) {
 	rows, _ := db.Query(ctx, loadSQL, source) // CollectRows returns the error
 	links, err := pgx.CollectRows(rows, pgx.RowToStructByPos[linkRow])
 	if err != nil || len(links) == 0 {
 		return nil, eventstore.FromPg(err)
 	}
-	nodes := map[eventstore.ChannelID]*node{}
-	nodeOf := func(id eventstore.ChannelID) *node {
+	nodes := map[domain.ChannelID]*node{}
+	nodeOf := func(id domain.ChannelID) *node {
 		if nodes[id] == nil {
 			nodes[id] = &node{id: id}
 		}

@@ -13,13 +13,13 @@ import (
 	"cmp"
 	"slices"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/matching"
 )
 
 // Route is a queue or stream that gets a copy of a message, with the copy's routing key.
 type Route struct {
-	Target eventstore.ChannelID
+	Target domain.ChannelID
 	Key    string
 }
 
@@ -35,7 +35,7 @@ type Table struct {
 
 // node is a channel with its enabled links, by match type.
 type node struct {
-	id                           eventstore.ChannelID
+	id                           domain.ChannelID
 	storesMessages, hasLinks     bool
 	matchAllLinks, fallbackLinks []*link
 	exactKeyLinks                map[string][]*link

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Querier is the common part of a pool and a transaction.
@@ -177,12 +178,12 @@ func MaybeExecuted(err error) error { return withUncertainFlag(err, true) }
 
 // Uncertain reports whether a failed statement may have been committed.
 func Uncertain(err error) bool {
-	e, ok := errors.AsType[*eventstore.Error](err)
+	e, ok := errors.AsType[*domain.Error](err)
 	return ok && e.Uncertain
 }
 
 func withUncertainFlag(err error, uncertain bool) error {
-	e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err))
+	e, ok := errors.AsType[*domain.Error](eventstore.FromPg(err))
 	if !ok {
 		return err
 	}

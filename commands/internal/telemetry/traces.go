@@ -14,7 +14,7 @@ import (
 	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/trace"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Traces makes spans for publishes, deliveries and settlements, by OpenTelemetry's conventions for
@@ -28,13 +28,13 @@ type Traces struct {
 	tracer trace.Tracer
 
 	mu                  sync.Mutex
-	publishSpans        map[eventstore.Receipt]trace.SpanContext // publish span of each message in flight
-	receiptsOldestFirst []eventstore.Receipt                     // keys of publishSpans, oldest first
+	publishSpans        map[domain.Receipt]trace.SpanContext // publish span of each message in flight
+	receiptsOldestFirst []domain.Receipt                     // keys of publishSpans, oldest first
 }
 
 // NewTraces makes a Traces.
 func NewTraces(tracer trace.Tracer) *Traces {
-	return &Traces{Propagator: propagation.TraceContext{}, tracer: tracer, publishSpans: map[eventstore.Receipt]trace.SpanContext{}}
+	return &Traces{Propagator: propagation.TraceContext{}, tracer: tracer, publishSpans: map[domain.Receipt]trace.SpanContext{}}
 }
 
 // maxTrackedReceipts is how many messages in flight have their publisher remembered, so that a settlement
@@ -43,8 +43,8 @@ const maxTrackedReceipts = 50_000
 
 // Received is a message that a consumer gets.
 type Received struct {
-	Receipt           eventstore.Receipt // zero for messages of streams
-	MessageID, Origin eventstore.MessageID
+	Receipt           domain.Receipt // zero for messages of streams
+	MessageID, Origin domain.MessageID
 	Headers           json.RawMessage
 }
 
@@ -92,7 +92,7 @@ func (t *Traces) Receive(ctx context.Context, channel string, began time.Time, m
 }
 
 // Settle records a span for a settlement that started at began. operation is ack, nack, release or commit.
-func (t *Traces) Settle(ctx context.Context, operation, channel string, began time.Time, receipts []eventstore.Receipt, err error) {
+func (t *Traces) Settle(ctx context.Context, operation, channel string, began time.Time, receipts []domain.Receipt, err error) {
 	if t == nil {
 		return
 	}
@@ -117,7 +117,7 @@ func (t *Traces) startSpan(
 func endSpan(span trace.Span, err error) {
 	if err != nil {
 		code := "internal"
-		if refused, ok := errors.AsType[*eventstore.Error](err); ok {
+		if refused, ok := errors.AsType[*domain.Error](err); ok {
 			code = string(refused.Code)
 		}
 		span.SetStatus(codes.Error, code)
@@ -126,7 +126,7 @@ func endSpan(span trace.Span, err error) {
 	span.End()
 }
 
-func (t *Traces) trackPublishSpan(receipt eventstore.Receipt, publisher trace.SpanContext) {
+func (t *Traces) trackPublishSpan(receipt domain.Receipt, publisher trace.SpanContext) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.receiptsOldestFirst) == maxTrackedReceipts {
@@ -140,7 +140,7 @@ func (t *Traces) trackPublishSpan(receipt eventstore.Receipt, publisher trace.Sp
 }
 
 // takePublishSpanLinks removes the remembered publish spans of settled messages, and returns links to them.
-func (t *Traces) takePublishSpanLinks(receipts []eventstore.Receipt) (links []trace.Link) {
+func (t *Traces) takePublishSpanLinks(receipts []domain.Receipt) (links []trace.Link) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, receipt := range receipts {

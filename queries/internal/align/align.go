@@ -15,22 +15,21 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
 const (
-	maxMessagesPerSearch                   = 5000 // bounds the messages that one request examines
-	maxPartitions                          = 64
-	noOffset             eventstore.Offset = -1
+	maxMessagesPerSearch               = 5000 // bounds the messages that one request examines
+	maxPartitions                      = 64
+	noOffset             domain.Offset = -1
 )
 
 // Result is the outcome of comparing a replication point with its read model: the response for the client, the offset
 // to reset the point to (nil if none), and the point's generation at that time.
 type Result struct {
 	Response   domain.Alignment
-	ResetTo    *eventstore.Offset
-	Generation eventstore.Position
+	ResetTo    *domain.Offset
+	Generation domain.Position
 }
 
 // Compare checks a replication point against the offsets that its read model has stored. It changes nothing.
@@ -101,13 +100,13 @@ type aligner struct {
 	stream, point      string
 	request            domain.AlignRequest
 	appliedOffsets     []domain.StoredOffset // the stored offsets that record a message applied to the read model
-	defaultStartOffset eventstore.Offset     // start offset of a partition that has no stored offset
-	resetTo            *eventstore.Offset
+	defaultStartOffset domain.Offset         // start offset of a partition that has no stored offset
+	resetTo            *domain.Offset
 }
 
 // unappliedRange is an offset range in which the read model has applied nothing of a partition. Any message of the partition in
 // that range is missing from the read model.
-type unappliedRange struct{ low, high eventstore.Offset }
+type unappliedRange struct{ low, high domain.Offset }
 
 // progressRowNumber returns the negative partition number under which the offsets table records a partition's last check.
 func progressRowNumber(partition int) int { return -1 - partition }
@@ -126,7 +125,7 @@ func (a *aligner) wasEverProjected(partition int) bool {
 }
 
 // completeBelowOffset returns the offset below which the read model has all messages of a partition.
-func (a *aligner) completeBelowOffset(partition int) eventstore.Offset {
+func (a *aligner) completeBelowOffset(partition int) domain.Offset {
 	next := max(a.storedOffset(partition).Offset, a.storedOffset(progressRowNumber(partition)).Offset) + 1
 	if !a.wasEverProjected(partition) {
 		return max(next, a.defaultStartOffset)
@@ -185,7 +184,7 @@ func (a *aligner) checkForMissing(ctx context.Context) (result domain.Alignment,
 	for _, partition := range due {
 		row := a.searchProgressRow(partition, gaps[partition], found)
 		if !found.hasMore {
-			row.MessageID = eventstore.MessageID(len(a.Cursors))
+			row.MessageID = domain.MessageID(len(a.Cursors))
 		}
 		result.Store = append(result.Store, row)
 	}
@@ -263,7 +262,7 @@ func (a *aligner) repartition(ctx context.Context, before int) (result domain.Al
 			row.MessageID = newest.MessageID
 		} else if n < 0 && n >= -now {
 			row.Offset = complete - 1
-			row.MessageID = eventstore.MessageID(now)
+			row.MessageID = domain.MessageID(now)
 		}
 		result.Store = append(result.Store, row)
 	}
@@ -283,7 +282,7 @@ func (a *aligner) split(before int) (rows []domain.StoredOffset) {
 		applied.Partition = partition
 		complete = min(complete, below)
 		rows = append(rows, applied,
-			domain.StoredOffset{Partition: progressRowNumber(partition), Offset: below - 1, MessageID: eventstore.MessageID(len(a.Cursors))})
+			domain.StoredOffset{Partition: progressRowNumber(partition), Offset: below - 1, MessageID: domain.MessageID(len(a.Cursors))})
 	}
 	if complete > max(slices.Max(a.Cursors), a.First) { // skip ahead, or a recreated point would redeliver the whole stream
 		a.resetTo = &complete
@@ -348,7 +347,7 @@ func checkAlignRequest(r domain.AlignRequest) error {
 }
 
 func invalidFieldError(field, format string, args ...any) error {
-	e := eventstore.NewError(eventstore.InvalidField, format, args...)
+	e := domain.NewError(domain.InvalidField, format, args...)
 	e.Field = field
 	return e
 }

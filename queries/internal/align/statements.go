@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const pointStateSQL = `-- align.pointState
@@ -25,11 +25,11 @@ cross join lateral (
 // pointState holds a replication point's cursors, and the IDs and routing keys of the stream's messages at the offsets
 // that the read model reports as applied.
 type pointState struct {
-	Channel    eventstore.ChannelID
-	Generation eventstore.Position
-	First, End eventstore.Offset
-	Cursors    []eventstore.Offset
-	IDs        []eventstore.MessageID // ID at each applied offset, clamped to the stream's end; 0 if no longer in the log
+	Channel    domain.ChannelID
+	Generation domain.Position
+	First, End domain.Offset
+	Cursors    []domain.Offset
+	IDs        []domain.MessageID // ID at each applied offset, clamped to the stream's end; 0 if no longer in the log
 	Keys       []string
 }
 
@@ -50,7 +50,7 @@ func query[T any](ctx context.Context, a *aligner, sql string, args ...any) (T, 
 	rows, _ := a.pool.Query(ctx, sql, args...)
 	row, err := pgx.CollectExactlyOneRow(rows, pgx.RowToStructByPos[T])
 	if errors.Is(err, pgx.ErrNoRows) {
-		return row, eventstore.NewError(eventstore.PointNotFound, "Stream %s has no point %s.", a.stream, a.point)
+		return row, domain.NewError(domain.PointNotFound, "Stream %s has no point %s.", a.stream, a.point)
 	}
 	return row, err
 }
@@ -70,10 +70,10 @@ where d.point = $2`
 
 // pointHistory is what the log still has about the points of one name.
 type pointHistory struct {
-	Created    eventstore.Offset // the offset at which the point was created
-	Placed     eventstore.Offset // the offset set by the point's creation or latest reset
-	Partitions int               // latest different partition count of a deleted point with this name; 0 if none
-	Fitting    []int             // partition counts under which all known applied keys hash to their stored partitions
+	Created    domain.Offset // the offset at which the point was created
+	Placed     domain.Offset // the offset set by the point's creation or latest reset
+	Partitions int           // latest different partition count of a deleted point with this name; 0 if none
+	Fitting    []int         // partition counts under which all known applied keys hash to their stored partitions
 }
 
 func (a *aligner) loadPointHistory(ctx context.Context) (pointHistory, error) {
@@ -92,11 +92,11 @@ where p.channel_id = $1 and p.name = $2`
 
 // searchResult is the result of a search for a missing message.
 type searchResult struct {
-	Missing   eventstore.Offset // first offset that the read model lacks; -1 if there is none
+	Missing   domain.Offset // first offset that the read model lacks; -1 if there is none
 	Partition int
 
-	searchedUpTo eventstore.Offset // the offset at which this search stopped
-	hasMore      bool              // more offsets remain to be searched
+	searchedUpTo domain.Offset // the offset at which this search stopped
+	hasMore      bool          // more offsets remain to be searched
 }
 
 // findFirstMissing looks for a message that the read model lacks, in the first maxMessagesPerSearch offsets of gaps, which has one range per
@@ -131,7 +131,7 @@ from leat.points p
 where p.channel_id = $1 and p.name = $2`
 
 // findFirstGivenUp returns the first offset of a partition in [low, high) that the point has parked or skipped, or -1.
-func (a *aligner) findFirstGivenUp(ctx context.Context, partition int, low, high eventstore.Offset) (eventstore.Offset, error) {
-	found, err := query[struct{ Offset eventstore.Offset }](ctx, a, firstGivenUpSQL, a.Channel, a.point, partition, low, high)
+func (a *aligner) findFirstGivenUp(ctx context.Context, partition int, low, high domain.Offset) (domain.Offset, error) {
+	found, err := query[struct{ Offset domain.Offset }](ctx, a, firstGivenUpSQL, a.Channel, a.point, partition, low, high)
 	return found.Offset, err
 }

@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/stmt"
 )
 
@@ -28,7 +28,7 @@ const isWorkQueueSQL = `(c.expected_wait > '0' or coalesce(not ` + neverAckedSQL
 
 // queueRole has what tells a delay queue from a work queue. The zero value is that of an unknown queue.
 type queueRole struct {
-	ID              eventstore.ChannelID
+	ID              domain.ChannelID
 	IsWorkQueue     bool
 	ForwardsExpired bool
 }
@@ -38,9 +38,9 @@ select c.id, ` + isWorkQueueSQL + `, ` + forwardsExpiredSQL + `
 from leat.channels c
 where c.id = any ($1::integer[])`
 
-func readRoles(ctx context.Context, db stmt.Batcher, queues []eventstore.ChannelID) (map[eventstore.ChannelID]queueRole, error) {
+func readRoles(ctx context.Context, db stmt.Batcher, queues []domain.ChannelID) (map[domain.ChannelID]queueRole, error) {
 	list, err := stmt.WithGenericPlan(ctx, db, pgx.RowToStructByPos[queueRole], queueRolesSQL, stmt.Int32s(queues))
-	roles := make(map[eventstore.ChannelID]queueRole, len(list))
+	roles := make(map[domain.ChannelID]queueRole, len(list))
 	for _, role := range list {
 		roles[role.ID] = role
 	}
@@ -52,6 +52,6 @@ select c.id from leat.channels c where c.name = $1 and c.deleted_at is null and 
 
 // MayDelay reports whether an expiry in a queue may be the end of a delay, and so no failure.
 func MayDelay(ctx context.Context, db stmt.Batcher, queue string) (bool, error) {
-	found, err := stmt.WithGenericPlan(ctx, db, pgx.RowTo[eventstore.ChannelID], workQueueSQL, queue)
+	found, err := stmt.WithGenericPlan(ctx, db, pgx.RowTo[domain.ChannelID], workQueueSQL, queue)
 	return len(found) == 0, err
 }

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/queries/internal/stmt"
 )
@@ -80,8 +80,8 @@ order by c.name, m.runs desc, m.source, m.reason`
 // waitingForwards stands for those messages in the sample of a queue that were forwarded in the same way.
 type waitingForwards struct {
 	Forward
-	entry   eventstore.ChannelID // the channel to which From moves its dead letters; 0 if it keeps them
-	partial bool                 // the queue may have more than the sample
+	entry   domain.ChannelID // the channel to which From moves its dead letters; 0 if it keeps them
+	partial bool             // the queue may have more than the sample
 	failed  bool
 }
 
@@ -125,7 +125,7 @@ func FindErrorQueues(ctx context.Context, db stmt.Batcher, sources, also []strin
 // its source can have forwarded it.
 func markFailures(ctx context.Context, db stmt.Batcher, list []waitingForwards) error {
 	var forwards []Forward
-	var entries []eventstore.ChannelID
+	var entries []domain.ChannelID
 	for _, w := range list {
 		forwards = append(forwards, w.Forward)
 		entries = append(entries, w.entry)

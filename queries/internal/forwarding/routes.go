@@ -10,21 +10,22 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/stmt"
 )
 
 // queueOfKey stands for the queue that a message's routing key names.
-const queueOfKey eventstore.ChannelID = 0
+const queueOfKey domain.ChannelID = 0
 
 // Waypoint is a channel that a message reaches, with its routing key there. The key is "" if it is not known.
 type Waypoint struct {
-	Channel eventstore.ChannelID
+	Channel domain.ChannelID
 	Key     string
 }
 
 // onwardRoute moves messages on without a consumer. It is a link, or a queue that forwards them after its TTL.
 type onwardRoute struct {
-	source, target eventstore.ChannelID
+	source, target domain.ChannelID
 	onlyKey        string             // the one key that it takes, or ""
 	pattern        eventstore.Pattern // otherwise the keys that it takes; zero: all
 	newKey         string             // "": it keeps the key
@@ -42,11 +43,11 @@ func (r *onwardRoute) mayTake(key string) bool {
 }
 
 // keysByChannel has the routing keys with which a message can arrive in each channel.
-type keysByChannel map[eventstore.ChannelID][]string
+type keysByChannel map[domain.ChannelID][]string
 
 // Routes tells a retry loop from an error queue.
 type Routes struct {
-	bySource map[eventstore.ChannelID][]onwardRoute
+	bySource map[domain.ChannelID][]onwardRoute
 	reached  map[Waypoint]keysByChannel // cached, because many queues may share a dead-letter exchange
 }
 
@@ -70,9 +71,9 @@ with recursive reached (id) as (
 select r.id, o.target, o.match, o.pattern, o.new_key from reached r cross join lateral ` + routesOfChannelSQL + ` o`
 
 // ReadRoutes returns all routes that a message can take from the given channels.
-func ReadRoutes(ctx context.Context, db stmt.Batcher, from []eventstore.ChannelID) (Routes, error) {
+func ReadRoutes(ctx context.Context, db stmt.Batcher, from []domain.ChannelID) (Routes, error) {
 	list, err := stmt.WithGenericPlan(ctx, db, scanOnwardRoute, onwardRoutesSQL, stmt.Int32s(from))
-	routes := Routes{bySource: map[eventstore.ChannelID][]onwardRoute{}, reached: map[Waypoint]keysByChannel{}}
+	routes := Routes{bySource: map[domain.ChannelID][]onwardRoute{}, reached: map[Waypoint]keysByChannel{}}
 	for _, r := range list {
 		routes.bySource[r.source] = append(routes.bySource[r.source], r)
 	}
@@ -94,7 +95,7 @@ func scanOnwardRoute(row pgx.CollectableRow) (r onwardRoute, err error) {
 }
 
 // MayReach reports whether a message can get from start to a queue by itself.
-func (o Routes) MayReach(start Waypoint, queue eventstore.ChannelID, name string) bool {
+func (o Routes) MayReach(start Waypoint, queue domain.ChannelID, name string) bool {
 	if o.reached[start] == nil {
 		o.reached[start] = o.walk(start)
 	}

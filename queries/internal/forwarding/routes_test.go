@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Several queues share a dead-letter exchange. Only one key goes to a queue that returns it through AMQP's default exchange.
@@ -13,7 +13,7 @@ func TestRetryLoopExcusesOnlyTheQueueOfItsKey(t *testing.T) {
 	t.Parallel()
 	const exchange, wait, queue = 1, 2, 3
 	routes := Routes{
-		bySource: map[eventstore.ChannelID][]onwardRoute{exchange: {{target: wait, onlyKey: "e-mail"}}, wait: {{target: queueOfKey}}},
+		bySource: map[domain.ChannelID][]onwardRoute{exchange: {{target: wait, onlyKey: "e-mail"}}, wait: {{target: queueOfKey}}},
 		reached:  map[Waypoint]keysByChannel{},
 	}
 	for name, loops := range map[string]bool{

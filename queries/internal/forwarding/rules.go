@@ -10,7 +10,7 @@ import (
 	"context"
 	"slices"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/stmt"
 )
 
@@ -23,7 +23,7 @@ const (
 
 // Queue identifies a queue. ID is 0 if only its name is known, as in an archive.
 type Queue struct {
-	ID   eventstore.ChannelID
+	ID   domain.ChannelID
 	Name string
 }
 
@@ -45,12 +45,12 @@ func (f *Forward) hasExpired() bool { return f.Reason == "expired" }
 // Rules has the current configuration and statistics that decide about some forwards. With the zero value, only the log decides.
 type Rules struct {
 	routes Routes
-	roles  map[eventstore.ChannelID]queueRole
+	roles  map[domain.ChannelID]queueRole
 }
 
 // ReadRules returns the rules for the given forwards.
 func ReadRules(ctx context.Context, db stmt.Batcher, forwards []Forward) (rules Rules, err error) {
-	var targets, mayDelay []eventstore.ChannelID
+	var targets, mayDelay []domain.ChannelID
 	for _, f := range forwards {
 		targets = append(targets, f.To.ID)
 		if f.hasExpired() {
@@ -67,7 +67,7 @@ func ReadRules(ctx context.Context, db stmt.Batcher, forwards []Forward) (rules 
 	return rules, err
 }
 
-func distinct(ids []eventstore.ChannelID) []eventstore.ChannelID {
+func distinct(ids []domain.ChannelID) []domain.ChannelID {
 	slices.Sort(ids)
 	return slices.Compact(ids)
 }

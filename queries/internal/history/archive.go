@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
@@ -15,9 +15,9 @@ import (
 // adds what the database knows of archived messages, such as later events and erasures.
 type Archive struct {
 	Files  *archive.Snapshot
-	End    eventstore.Position    // the last position that it takes from the archive
-	db     *Database              // has the events after that; nil for an archive alone
-	erased []eventstore.MessageID // sorted IDs of erased messages, whose content may still be in the archive
+	End    domain.Position    // the last position that it takes from the archive
+	db     *Database          // has the events after that; nil for an archive alone
+	erased []domain.MessageID // sorted IDs of erased messages, whose content may still be in the archive
 
 	channels map[string]namedChannel // the last result of channelAt for each name
 }
@@ -35,14 +35,14 @@ func (a *Archive) checkIdentity(ctx context.Context) error {
 	}
 	theirs, err := a.Files.Event(first)
 	if err == nil && (theirs == nil || !theirs.At.Equal(ours.At)) {
-		return eventstore.NewError(eventstore.Internal, "The archive belongs to another log: it lacks event %d.", first)
+		return domain.NewError(domain.Internal, "The archive belongs to another log: it lacks event %d.", first)
 	}
 	return err
 }
 
 // IsErased reports whether the log has erased a message whose content may still be in the archive.
-func (a *Archive) IsErased(id eventstore.MessageID) bool {
-	if eventstore.Position(id) > a.End {
+func (a *Archive) IsErased(id domain.MessageID) bool {
+	if domain.Position(id) > a.End {
 		return false
 	}
 	_, found := slices.BinarySearch(a.erased, id)
@@ -54,7 +54,7 @@ func (a *Archive) checkNotErased(b *record.Creation) error {
 	if !a.IsErased(b.Origin) {
 		return nil
 	}
-	e := eventstore.NewError(eventstore.Busy, "Message %d is being erased in the archive; try again soon.", b.ID)
+	e := domain.NewError(domain.Busy, "Message %d is being erased in the archive; try again soon.", b.ID)
 	e.RetryAfter = time.Second
 	return e
 }
@@ -64,7 +64,7 @@ select ` + record.EventColumns + `
 from leat_core.event($1) e
 left join leat.channels c on c.id = e.channel_id`
 
-func (db *Database) event(ctx context.Context, p eventstore.Position) (*record.Event, error) {
+func (db *Database) event(ctx context.Context, p domain.Position) (*record.Event, error) {
 	found, err := stmt.WithGenericPlan(ctx, db.Pool, record.ScanEvent, eventAtSQL, p)
 	if err != nil || len(found) == 0 {
 		return nil, err
@@ -73,7 +73,7 @@ func (db *Database) event(ctx context.Context, p eventstore.Position) (*record.E
 }
 
 // Event returns the event at a position, or nil.
-func (a *Archive) Event(ctx context.Context, p eventstore.Position) (*record.Event, error) {
+func (a *Archive) Event(ctx context.Context, p domain.Position) (*record.Event, error) {
 	if p <= a.End {
 		e, err := a.Files.Event(p)
 		if e != nil {
@@ -97,29 +97,29 @@ func (a *Archive) now(ctx context.Context) (time.Time, error) {
 	return time.Now(), nil
 }
 
-func (a *Archive) checkRetained(p eventstore.Position) error {
+func (a *Archive) checkRetained(p domain.Position) error {
 	if p >= a.Files.First {
 		return nil
 	}
-	e := eventstore.NewError(eventstore.EventsGone, "The archive begins at position %d: retention had dropped the events before it.", a.Files.First)
+	e := domain.NewError(domain.EventsGone, "The archive begins at position %d: retention had dropped the events before it.", a.Files.First)
 	e.First = a.Files.First
 	return e
 }
 
-func (a *Archive) notFoundError(id eventstore.MessageID) error {
-	if err := a.checkRetained(eventstore.Position(id)); err != nil {
+func (a *Archive) notFoundError(id domain.MessageID) error {
+	if err := a.checkRetained(domain.Position(id)); err != nil {
 		return err
 	}
 	if a.db != nil {
 		return noSuchMessageError(id)
 	}
-	return eventstore.NewError(eventstore.MessageNotFound, "There is no message %d in the archive, which ends at position %d.", id, a.End)
+	return domain.NewError(domain.MessageNotFound, "There is no message %d in the archive, which ends at position %d.", id, a.End)
 }
 
 // PlanErasure returns what an erasure would remove from the continuous archive, given its location and the position that
 // it has reached. unread is that location if only other brokers can read it.
 func (l *Log) PlanErasure(
-	ctx context.Context, selection archive.Selection, location string, reached eventstore.Position,
+	ctx context.Context, selection archive.Selection, location string, reached domain.Position,
 ) (plan *archive.ErasurePlan, unread string, err error) {
 	begin, err := l.primary.Begin(ctx)
 	defer func() {
@@ -148,6 +148,6 @@ func (l *Log) PlanErasure(
 	return plan, "", err
 }
 
-func archiveTruncatedError(last, reached eventstore.Position) error {
-	return eventstore.NewError(eventstore.Internal, "The archive ends at position %d, but it had reached %d: its files are missing.", last, reached)
+func archiveTruncatedError(last, reached domain.Position) error {
+	return domain.NewError(domain.Internal, "The archive ends at position %d, but it had reached %d: its files are missing.", last, reached)
 }

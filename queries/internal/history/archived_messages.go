@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/eventstore/wire"
 	"leat/queries/internal/record"
@@ -37,10 +38,10 @@ func (a *Archive) FillChannelState(ctx context.Context, b *record.Creation) (who
 }
 
 // batchOf returns the creations in the event that created a message, without the state of their channel.
-func (a *Archive) batchOf(ctx context.Context, id eventstore.MessageID) ([]record.Creation, error) {
+func (a *Archive) batchOf(ctx context.Context, id domain.MessageID) ([]record.Creation, error) {
 	var first *record.Event
-	err := a.Files.Naming([]eventstore.MessageID{id}, a.End, func(_ eventstore.MessageID, e *wire.Event) bool {
-		if kind := eventstore.Kind(e.Kind); kind == eventstore.MessagePublished || kind == eventstore.MessageCopied {
+	err := a.Files.Naming([]domain.MessageID{id}, a.End, func(_ domain.MessageID, e *wire.Event) bool {
+		if kind := domain.Kind(e.Kind); kind == eventstore.MessagePublished || kind == eventstore.MessageCopied {
 			first = record.FromWire(e)
 		}
 		return first == nil
@@ -65,13 +66,13 @@ func (a *Archive) batchOf(ctx context.Context, id eventstore.MessageID) ([]recor
 
 // eachEventOf visits the archived events of messages in order, except their erasures. n is the message's index in the list.
 func (a *Archive) eachEventOf(list []record.Creation, visit func(n int, e *wire.Event) (more bool)) error {
-	indexes := map[eventstore.MessageID]int{}
-	ids := make([]eventstore.MessageID, len(list))
+	indexes := map[domain.MessageID]int{}
+	ids := make([]domain.MessageID, len(list))
 	for n := range list {
 		indexes[list[n].ID] = n
 		ids[n] = list[n].ID
 	}
-	return a.Files.Naming(ids, a.End, func(id eventstore.MessageID, e *wire.Event) bool {
+	return a.Files.Naming(ids, a.End, func(id domain.MessageID, e *wire.Event) bool {
 		n := indexes[id]
 		if e.Channel != list[n].Channel || e.Kind == string(eventstore.MessageErased) {
 			return true
@@ -82,10 +83,10 @@ func (a *Archive) eachEventOf(list []record.Creation, visit func(n int, e *wire.
 
 // histories returns the events of the listed messages after a position. Per message, the limit applies separately to
 // republish events and to all other events.
-func (a *Archive) histories(ctx context.Context, list []record.Creation, after eventstore.Position, limit int) ([][]record.Event, error) {
+func (a *Archive) histories(ctx context.Context, list []record.Creation, after domain.Position, limit int) ([][]record.Event, error) {
 	all := make([][]record.Event, len(list))
 	tallies := make([]struct{ republished, others int }, len(list))
-	erasures := make([]eventstore.Position, len(list))
+	erasures := make([]domain.Position, len(list))
 	err := a.eachEventOf(list, func(n int, w *wire.Event) bool {
 		t := &tallies[n]
 		e := record.FromWire(w)
@@ -109,7 +110,7 @@ func (a *Archive) histories(ctx context.Context, list []record.Creation, after e
 
 // completeHistory extends a message's archived history with its erasure event and any newer events from the live log.
 func (a *Archive) completeHistory(
-	ctx context.Context, b *record.Creation, events []record.Event, erasure, after eventstore.Position, limit int,
+	ctx context.Context, b *record.Creation, events []record.Event, erasure, after domain.Position, limit int,
 ) ([]record.Event, error) {
 	if a.db != nil {
 		later, err := a.laterEvents(ctx, b, after, limit)
@@ -131,7 +132,7 @@ func (a *Archive) completeHistory(
 }
 
 func (a *Archive) history(ctx context.Context, b *record.Creation, after request.Cursor, limit int) ([]record.Event, error) {
-	all, err := a.histories(ctx, []record.Creation{*b}, eventstore.Position(after), limit)
+	all, err := a.histories(ctx, []record.Creation{*b}, domain.Position(after), limit)
 	if err != nil {
 		return nil, err
 	}
@@ -139,9 +140,9 @@ func (a *Archive) history(ctx context.Context, b *record.Creation, after request
 }
 
 // creations returns how messages entered their channels, sorted by ID. It omits those that are not in the archive.
-func (a *Archive) creations(ctx context.Context, ids []eventstore.MessageID) (list []record.Creation, err error) {
+func (a *Archive) creations(ctx context.Context, ids []domain.MessageID) (list []record.Creation, err error) {
 	ids = slices.Sorted(slices.Values(ids)) // so that neighboring IDs are read from the same archive file blocks
-	found := map[eventstore.MessageID]record.Creation{}
+	found := map[domain.MessageID]record.Creation{}
 	for _, id := range ids {
 		if _, known := found[id]; known {
 			continue
@@ -188,7 +189,7 @@ func (a *Archive) fillFromCatalog(ctx context.Context, b *record.Creation) (know
 
 // laterEvents returns up to limit events of an archived message that are in the live log and follow the given position. A
 // laterEvents scan cannot start at an arbitrary position, so it starts at the message's ID and skips the earlier events.
-func (a *Archive) laterEvents(ctx context.Context, b *record.Creation, after eventstore.Position, limit int) (events []record.Event, err error) {
+func (a *Archive) laterEvents(ctx context.Context, b *record.Creation, after domain.Position, limit int) (events []record.Event, err error) {
 	if err := a.checkNotErased(b); err != nil {
 		return nil, err
 	}
@@ -203,7 +204,7 @@ func (a *Archive) laterEvents(ctx context.Context, b *record.Creation, after eve
 
 // CatalogID returns the ID that the database has for the channel of an archived event, or 0. forgotten means that the
 // channel was deleted so long ago that the database no longer lists it.
-func (a *Archive) CatalogID(ctx context.Context, name string, p eventstore.Position) (id eventstore.ChannelID, forgotten bool, err error) {
+func (a *Archive) CatalogID(ctx context.Context, name string, p domain.Position) (id domain.ChannelID, forgotten bool, err error) {
 	if a.db == nil {
 		return 0, false, nil
 	}

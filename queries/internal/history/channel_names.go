@@ -6,14 +6,14 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
 )
 
 // ChannelName is the name of a channel, which may be deleted.
 type ChannelName struct {
-	ID   eventstore.ChannelID
+	ID   domain.ChannelID
 	Name string
 }
 
@@ -35,7 +35,7 @@ func (a *Archive) ChannelNames(ctx context.Context) (channels []ChannelName, err
 	}
 	names, err := a.Files.ChannelNames()
 	for i, name := range names {
-		channels = append(channels, ChannelName{eventstore.ChannelID(i + 1), name})
+		channels = append(channels, ChannelName{domain.ChannelID(i + 1), name})
 	}
 	return channels, err
 }
@@ -59,11 +59,11 @@ from leat.channels c
 where c.name = $1`
 
 // ChannelsNamed returns the channels that have or once had the name. For "" it returns none.
-func (db *Database) ChannelsNamed(ctx context.Context, name string) ([]eventstore.ChannelID, error) {
+func (db *Database) ChannelsNamed(ctx context.Context, name string) ([]domain.ChannelID, error) {
 	if name == "" {
 		return nil, nil
 	}
-	channels, err := stmt.Collect(ctx, db.Pool, pgx.RowTo[eventstore.ChannelID], ChannelIDsSQL, name)
+	channels, err := stmt.Collect(ctx, db.Pool, pgx.RowTo[domain.ChannelID], ChannelIDsSQL, name)
 	if err == nil && len(channels) == 0 {
 		return nil, request.ChannelNotFound(name)
 	}

@@ -5,17 +5,17 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
 
 // channelState is the part of the catalog that bears on the state of a channel's messages.
 type channelState struct {
-	id                eventstore.ChannelID
-	epoch             eventstore.Position
+	id                domain.ChannelID
+	epoch             domain.Position
 	exchange, deleted bool
-	firstOffset       eventstore.Offset
+	firstOffset       domain.Offset
 }
 
 const selectChannelStateSQL = `
@@ -44,7 +44,7 @@ func (c *channelState) fill(b *record.Creation) {
 // namedChannel says which channel had a name, from its epoch until at least some position.
 type namedChannel struct {
 	channelState
-	until eventstore.Position
+	until domain.Position
 }
 
 const archivedMessageChannelSQL = `-- queries.archivedMessageChannel` + selectChannelStateSQL + `
@@ -54,7 +54,7 @@ order by c.epoch desc, c.id desc
 limit 1`
 
 // channelAt returns the channel that had a name at a position. Its ID is 0 if the catalog no longer has it.
-func (a *Archive) channelAt(ctx context.Context, name string, p eventstore.Position) (channelState, error) {
+func (a *Archive) channelAt(ctx context.Context, name string, p domain.Position) (channelState, error) {
 	if c, known := a.channels[name]; known && c.epoch <= p && p <= c.until {
 		return c.channelState, nil
 	}

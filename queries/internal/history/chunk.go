@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
@@ -96,7 +97,7 @@ left join leat.channels c on c.id = e.channel_id`
 // chunkStats summarizes the events that a LogReader has read with one SQL statement.
 type chunkStats struct {
 	eventCount, sizeBytes int
-	last                  eventstore.Position
+	last                  domain.Position
 	truncated             bool // the statement was ended early
 }
 
@@ -171,11 +172,11 @@ type eventScanner struct {
 	messageIDs, messageRanges, originIDs     stmt.ReusableIDArray
 
 	scannedEvent               record.Event
-	deliveryValue              eventstore.Position
-	offsetValue                eventstore.Offset
+	deliveryValue              domain.Position
+	offsetValue                domain.Offset
 	priorityValue              int16
 	keyValue, contentTypeValue string
-	kindCache                  map[string]eventstore.Kind
+	kindCache                  map[string]domain.Kind
 }
 
 func (r *eventScanner) scanTargets() []any {
@@ -195,7 +196,7 @@ func (r *eventScanner) event() *record.Event {
 	e := &r.scannedEvent
 	*e = record.Event{
 		Event: eventstore.Event{
-			Position: eventstore.Position(r.position), At: r.at.Time, Kind: r.kindOf(), ChannelID: eventstore.ChannelID(r.channelID),
+			Position: domain.Position(r.position), At: r.at.Time, Kind: r.kindOf(), ChannelID: domain.ChannelID(r.channelID),
 			Payload: r.payload, Headers: []byte(r.headers), Data: []byte(r.data),
 			MessageIDs: r.messageIDs, OriginIDs: r.originIDs,
 			Actor: stmt.ReuseString(e.Actor, r.actor),
@@ -203,11 +204,11 @@ func (r *eventScanner) event() *record.Event {
 		Channel: stmt.ReuseString(e.Channel, r.channel),
 	}
 	if r.delivery.Valid {
-		r.deliveryValue = eventstore.Position(r.delivery.Int64)
+		r.deliveryValue = domain.Position(r.delivery.Int64)
 		e.Delivery = &r.deliveryValue
 	}
 	if r.offset.Valid {
-		r.offsetValue = eventstore.Offset(r.offset.Int64)
+		r.offsetValue = domain.Offset(r.offset.Int64)
 		e.Offset = &r.offsetValue
 	}
 	if r.priority.Valid {
@@ -234,14 +235,14 @@ func (r *eventScanner) event() *record.Event {
 	return e
 }
 
-func (r *eventScanner) kindOf() eventstore.Kind {
+func (r *eventScanner) kindOf() domain.Kind {
 	if kind, ok := r.kindCache[string(r.kind)]; ok {
 		return kind
 	}
 	if r.kindCache == nil {
-		r.kindCache = map[string]eventstore.Kind{}
+		r.kindCache = map[string]domain.Kind{}
 	}
-	kind := eventstore.Kind(r.kind)
+	kind := domain.Kind(r.kind)
 	r.kindCache[string(kind)] = kind
 	return kind
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
@@ -48,14 +48,14 @@ cross join leat_core.event($2) e`
 func (db *Database) fillContent(ctx context.Context, b *record.Creation, m *record.Message) (now time.Time, err error) {
 	err = db.Pool.QueryRow(ctx, contentSQL, b.Origin, b.Position).Scan(&now, &m.PublishedAt, &m.Payload, &m.ContentType, &m.Headers, &m.CausedBy)
 	if errors.Is(err, pgx.ErrNoRows) { // the origin of a copy has left the log
-		err = errors.Join(db.CheckRetained(ctx, eventstore.Position(b.Origin)), err)
+		err = errors.Join(db.CheckRetained(ctx, domain.Position(b.Origin)), err)
 	}
 	return now, err
 }
 
 // FillContent is like View.FillContent, for a message in the archive.
 func (a *Archive) FillContent(ctx context.Context, b *record.Creation, m *record.Message) (time.Time, error) {
-	origin, err := a.Event(ctx, eventstore.Position(b.Origin))
+	origin, err := a.Event(ctx, domain.Position(b.Origin))
 	if err != nil || origin == nil {
 		return time.Time{}, cmp.Or(err, a.notFoundError(b.Origin))
 	}
@@ -123,11 +123,11 @@ func (v *View) Excerpts(ctx context.Context, list []record.Creation, size int) (
 		}
 		var m record.Message
 		_, err := v.FillContent(ctx, &list[i], &m)
-		e, refused := errors.AsType[*eventstore.Error](err)
+		e, refused := errors.AsType[*domain.Error](err)
 		switch {
 		case err == nil:
 			all[i] = Excerpt{true, m.Headers, slices.Clone(m.Payload[:min(len(m.Payload), size)])}
-		case refused && (e.Code == eventstore.EventsGone || e.Code == eventstore.MessageNotFound || e.Code == eventstore.Busy):
+		case refused && (e.Code == domain.EventsGone || e.Code == domain.MessageNotFound || e.Code == domain.Busy):
 		default:
 			return nil, err
 		}

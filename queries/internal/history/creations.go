@@ -3,7 +3,7 @@ package history
 import (
 	"context"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
@@ -84,6 +84,6 @@ left join lateral (select * from leat.streams s where s.channel_id = c.id offset
 left join lateral leat_core.event(p.routed) r on true
 order by p.up`
 
-func (db *Database) creationsWithAncestors(ctx context.Context, ids []eventstore.MessageID, steps int) ([]record.Creation, error) {
+func (db *Database) creationsWithAncestors(ctx context.Context, ids []domain.MessageID, steps int) ([]record.Creation, error) {
 	return stmt.WithGenericPlan(ctx, db.Pool, record.ScanCreation, creationsWithAncestorsSQL, stmt.Int64s(ids), steps, maxCopySearchPositions, maxCopySearchEvents)
 }

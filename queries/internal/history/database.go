@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Database reads the part of the log that one PostgreSQL server has.
@@ -30,7 +31,7 @@ const logBeginSQL = `-- queries.logBegin
 select coalesce((select b.first_position from leat.log_begin b), 1)`
 
 // Begin returns the position from which retention has dropped nothing.
-func (db *Database) Begin(ctx context.Context) (first eventstore.Position, err error) {
+func (db *Database) Begin(ctx context.Context) (first domain.Position, err error) {
 	err = db.Pool.QueryRow(ctx, logBeginSQL).Scan(&first)
 	return first, err
 }
@@ -42,7 +43,7 @@ select leat_core.settled_position(),
 from leat.position_seq s`
 
 // HeadAndTime returns the settled position, the last position that was drawn, and the server's time.
-func (db *Database) HeadAndTime(ctx context.Context) (settled, drawn eventstore.Position, now time.Time, err error) {
+func (db *Database) HeadAndTime(ctx context.Context) (settled, drawn domain.Position, now time.Time, err error) {
 	err = db.Pool.QueryRow(ctx, logHeadAndTimeSQL).Scan(&settled, &drawn, &now)
 	return settled, drawn, now, err
 }
@@ -54,7 +55,7 @@ func (db *Database) now(ctx context.Context) (time.Time, error) {
 
 // isReplicaFailure reports whether an error is a failure of the replica, as opposed to a regular result such as not_found.
 func (db *Database) isReplicaFailure(ctx context.Context, err error) bool {
-	refusal, ok := errors.AsType[*eventstore.Error](err)
+	refusal, ok := errors.AsType[*domain.Error](err)
 	if db.replica == nil || err == nil || ctx.Err() != nil || (ok && refusal.Cause == nil) {
 		return false
 	}
@@ -78,7 +79,7 @@ where p.name = 'causes' and p.state = 'live'`
 // CausesLagReason tells why the "causes" projection lags: most of the events that it lacks follow an open transaction, which
 // it cannot pass, or it is slow or stopped.
 func (db *Database) CausesLagReason(ctx context.Context) (string, error) {
-	var indexed eventstore.Position
+	var indexed domain.Position
 	settled, drawn, _, err := db.HeadAndTime(ctx)
 	if err == nil {
 		err = db.Pool.QueryRow(ctx, CausesCheckpointSQL).Scan(nil, &indexed)

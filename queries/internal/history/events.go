@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
@@ -15,11 +16,11 @@ import (
 
 // EventsFilter selects events of the log. Events must match all fields that are set.
 type EventsFilter struct {
-	From, To     eventstore.Position // inclusive
-	Since, Until time.Time           // Since inclusive, Until exclusive
-	Channel      string              // includes deleted channels that had the name
-	Kinds        []eventstore.Kind
-	MessageID    eventstore.MessageID
+	From, To     domain.Position // inclusive
+	Since, Until time.Time       // Since inclusive, Until exclusive
+	Channel      string          // includes deleted channels that had the name
+	Kinds        []domain.Kind
+	MessageID    domain.MessageID
 	Actor        string  // a client, or a user with all its clients
 	RoutingKey   *string // selects events whose own routing key equals this; nil does not filter
 	DedupID      string  // matches message.published events only
@@ -73,7 +74,7 @@ func (l *Log) Events(ctx context.Context, f EventsFilter) (page []record.Event, 
 			page = append(page, record.CloneEvent(e))
 			weight += record.VariableSizeBytes(e)
 		})
-		if !first && errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
+		if !first && errors.Is(err, &domain.Error{Code: domain.Busy}) {
 			break // the next page reports the error
 		}
 		if err != nil {
@@ -91,7 +92,7 @@ func (l *Log) Events(ctx context.Context, f EventsFilter) (page []record.Event, 
 }
 
 // CheckFilter validates the filter, and returns the cursor's position.
-func CheckFilter(f *EventsFilter) (after eventstore.Position, err error) {
+func CheckFilter(f *EventsFilter) (after domain.Position, err error) {
 	last, err := request.ParsePrefixedCursor(f.cursorPrefix(), f.Cursor)
 	if err != nil {
 		return 0, err
@@ -106,11 +107,11 @@ func CheckFilter(f *EventsFilter) (after eventstore.Position, err error) {
 	if !f.Until.IsZero() && f.Until.Before(f.Since) {
 		err = errors.Join(err, request.InvalidField("until", "must not be earlier than since"))
 	}
-	return eventstore.Position(last), err
+	return domain.Position(last), err
 }
 
 // NamesEmptyRange reports whether two bounds of a request are an empty range, as [Range.ForResponse] writes it.
-func NamesEmptyRange(from, to eventstore.Position) bool { return to > 0 && to == from-1 }
+func NamesEmptyRange(from, to domain.Position) bool { return to > 0 && to == from-1 }
 
 // CheckPeriod is CheckFilter for a query whose response names its range, and which therefore accepts an empty one.
 func CheckPeriod(f EventsFilter) error {
@@ -130,7 +131,7 @@ func (f *EventsFilter) cursorPrefix() string {
 }
 
 // CursorAt returns the cursor for the events that follow a position in the filter's order.
-func CursorAt(f *EventsFilter, p eventstore.Position) string {
+func CursorAt(f *EventsFilter, p domain.Position) string {
 	return request.Cursor(p).Encode(f.cursorPrefix())
 }
 
@@ -157,14 +158,14 @@ func (f *EventsFilter) isSelective() bool {
 
 // matchesMessageEvents reports whether the filter's kinds include some that retention keeps for messages in use.
 func (f *EventsFilter) matchesMessageEvents() bool {
-	return len(f.Kinds) == 0 || slices.ContainsFunc(f.Kinds, func(k eventstore.Kind) bool { return strings.HasPrefix(string(k), "message.") })
+	return len(f.Kinds) == 0 || slices.ContainsFunc(f.Kinds, func(k domain.Kind) bool { return strings.HasPrefix(string(k), "message.") })
 }
 
 // matchesOnlyBatchEvents reports whether the filter matches only a channel's batch events (those with a list of message IDs), and
 // has no key that would find them faster.
 func (f *EventsFilter) matchesOnlyBatchEvents() bool {
 	keyed := KeyIndexQuery{RoutingKey: f.RoutingKey, DedupID: f.DedupID}.HasKeyOrDedupID()
-	return !keyed && f.Channel != "" && len(f.Kinds) > 0 && !slices.ContainsFunc(f.Kinds, func(k eventstore.Kind) bool {
+	return !keyed && f.Channel != "" && len(f.Kinds) > 0 && !slices.ContainsFunc(f.Kinds, func(k domain.Kind) bool {
 		return k == eventstore.MessagePublished || !strings.HasPrefix(string(k), "message.")
 	})
 }

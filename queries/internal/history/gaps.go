@@ -14,7 +14,7 @@ import (
 )
 
 // CheckRetained refuses a position that the log no longer has.
-func (db *Database) CheckRetained(ctx context.Context, p eventstore.Position) error {
+func (db *Database) CheckRetained(ctx context.Context, p domain.Position) error {
 	if err := db.checkNotBeforeLogStart(ctx, p); err != nil {
 		return err
 	}
@@ -22,7 +22,7 @@ func (db *Database) CheckRetained(ctx context.Context, p eventstore.Position) er
 }
 
 // checkNotBeforeLogStart refuses a position that has left the log by retention.
-func (db *Database) checkNotBeforeLogStart(ctx context.Context, p eventstore.Position) error {
+func (db *Database) checkNotBeforeLogStart(ctx context.Context, p domain.Position) error {
 	begin, err := db.Begin(ctx)
 	if err != nil {
 		return err
@@ -41,7 +41,7 @@ where g.high >= $1
 order by g.low`
 
 // MissingRanges returns the gaps that overlap a range: those of the database, or of an archive alone.
-func (l *Log) MissingRanges(ctx context.Context, low, high eventstore.Position) (gaps [][2]eventstore.Position, err error) {
+func (l *Log) MissingRanges(ctx context.Context, low, high domain.Position) (gaps [][2]domain.Position, err error) {
 	err = l.ReadEnd(ctx, func(db *Database) error {
 		gaps, err = db.gaps(ctx, low, high)
 		return err
@@ -54,7 +54,7 @@ func (l *Log) MissingRanges(ctx context.Context, low, high eventstore.Position) 
 
 // Gaps returns the gaps that overlap a range. The database forgets a gap when retention passes it, so the older ones come
 // from the archive, if the query has needed that. Call it after the query's other reads.
-func (v *View) Gaps(ctx context.Context, low, high eventstore.Position) (gaps [][2]eventstore.Position, err error) {
+func (v *View) Gaps(ctx context.Context, low, high domain.Position) (gaps [][2]domain.Position, err error) {
 	if v.db != nil {
 		gaps, err = v.db.gaps(ctx, low, high)
 	}
@@ -64,8 +64,8 @@ func (v *View) Gaps(ctx context.Context, low, high eventstore.Position) (gaps []
 	return gaps, err
 }
 
-func (db *Database) gaps(ctx context.Context, low, high eventstore.Position) (gaps [][2]eventstore.Position, err error) {
-	gaps, err = stmt.Collect(ctx, db.Pool, func(row pgx.CollectableRow) (g [2]eventstore.Position, err error) {
+func (db *Database) gaps(ctx context.Context, low, high domain.Position) (gaps [][2]domain.Position, err error) {
+	gaps, err = stmt.Collect(ctx, db.Pool, func(row pgx.CollectableRow) (g [2]domain.Position, err error) {
 		err = row.Scan(&g[0], &g[1])
 		return g, err
 	}, overlappingLogGapSQL, low, high)
@@ -91,7 +91,7 @@ func (db *Database) gapsAreRestored(ctx context.Context) (restored bool, err err
 }
 
 // FollowLog tails the log from a position on, across the gaps that a restore has left.
-func (l *Log) FollowLog(ctx context.Context, from eventstore.Position) (*LogReader, error) {
+func (l *Log) FollowLog(ctx context.Context, from domain.Position) (*LogReader, error) {
 	restored, err := l.primary.gapsAreRestored(ctx)
 	if err != nil {
 		return nil, err
@@ -100,7 +100,7 @@ func (l *Log) FollowLog(ctx context.Context, from eventstore.Position) (*LogRead
 }
 
 // checkGaps refuses a range of positions that overlaps a gap of the log.
-func (db *Database) checkGaps(ctx context.Context, low, high eventstore.Position) error {
+func (db *Database) checkGaps(ctx context.Context, low, high domain.Position) error {
 	gaps, err := db.gaps(ctx, low, high)
 	if err != nil || len(gaps) == 0 {
 		return err
@@ -110,7 +110,7 @@ func (db *Database) checkGaps(ctx context.Context, low, high eventstore.Position
 
 // stopAtGap makes a reader end at the first gap on its way, and reports whether there is one. It fails if the reader
 // has reached the gap.
-func (r *LogReader) stopAtGap(gaps [][2]eventstore.Position) (bool, error) {
+func (r *LogReader) stopAtGap(gaps [][2]domain.Position) (bool, error) {
 	if len(gaps) == 0 || r.remaining.Empty() {
 		return false, nil
 	}
@@ -128,8 +128,8 @@ func (r *LogReader) stopAtGap(gaps [][2]eventstore.Position) (bool, error) {
 	return true, nil
 }
 
-func gapError(gap [2]eventstore.Position) error {
-	e := eventstore.NewError(eventstore.EventsGone,
+func gapError(gap [2]domain.Position) error {
+	e := domain.NewError(domain.EventsGone,
 		"Positions %d to %d are missing from the log: their partition was dropped or detached by hand, or a restore has skipped their damaged file. "+
 			"The log ends before them at position %d, and begins again at %d.", gap[0], gap[1], gap[0]-1, gap[1]+1)
 	e.Subcode = domain.SubcodeGap
@@ -140,7 +140,7 @@ func gapError(gap [2]eventstore.Position) error {
 // terminalKinds has the kinds of events after which nothing happens to a message.
 //
 // kinds: leaves + message.erased
-var terminalKinds = []eventstore.Kind{
+var terminalKinds = []domain.Kind{
 	eventstore.MessageAcked, eventstore.MessageExpired, eventstore.MessagePurged, eventstore.MessageDiscarded, eventstore.MessageRedriven,
 	eventstore.MessageErased,
 }
@@ -171,33 +171,33 @@ func (v *View) CheckHistory(ctx context.Context, b *record.Creation, events []re
 	return err
 }
 
-func (db *Database) notFoundError(ctx context.Context, id eventstore.MessageID) error {
-	if err := db.CheckRetained(ctx, eventstore.Position(id)); err != nil {
+func (db *Database) notFoundError(ctx context.Context, id domain.MessageID) error {
+	if err := db.CheckRetained(ctx, domain.Position(id)); err != nil {
 		return stmt.Wrap(err, "find message %d", id)
 	}
 	return noSuchMessageError(id)
 }
 
-func noSuchMessageError(id eventstore.MessageID) error {
-	return eventstore.NewError(eventstore.MessageNotFound, "There is no message %d in the log.", id)
+func noSuchMessageError(id domain.MessageID) error {
+	return domain.NewError(domain.MessageNotFound, "There is no message %d in the log.", id)
 }
 
-func eventsGoneError(begin eventstore.Position) *eventstore.Error {
-	e := eventstore.NewError(eventstore.EventsGone,
+func eventsGoneError(begin domain.Position) *domain.Error {
+	e := domain.NewError(domain.EventsGone,
 		"The log begins at position %d: retention has dropped the events before it.", begin)
 	e.First = begin
 	return e
 }
 
 // AsDropped returns the error if it says that retention has dropped events, and otherwise nil, also for a gap.
-func AsDropped(err error) *eventstore.Error {
-	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Code == eventstore.EventsGone && e.Subcode != domain.SubcodeGap {
+func AsDropped(err error) *domain.Error {
+	if e, ok := errors.AsType[*domain.Error](err); ok && e.Code == domain.EventsGone && e.Subcode != domain.SubcodeGap {
 		return e
 	}
 	return nil
 }
 
 // startsBeforeLog reports whether the filter asks for events before the beginning of the log.
-func (f *EventsFilter) startsBeforeLog(begin, after eventstore.Position) bool {
+func (f *EventsFilter) startsBeforeLog(begin, after domain.Position) bool {
 	return (f.From > 0 && f.From < begin) || (f.To > 0 && f.To < begin) || (!f.Backwards && after > 0 && after < begin-1)
 }

@@ -3,7 +3,7 @@ package history
 import (
 	"context"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/stmt"
 )
 
@@ -11,7 +11,7 @@ import (
 type KeyIndexQuery struct {
 	RoutingKey *string
 	DedupID    string
-	Channels   []eventstore.ChannelID // nil: all
+	Channels   []domain.ChannelID // nil: all
 }
 
 // HasKeyOrDedupID reports whether the search is for a routing key or a dedup id.
@@ -22,8 +22,8 @@ func (s KeyIndexQuery) HasKeyOrDedupID() bool {
 // SearchRange is the range of log positions that a search reads next.
 type SearchRange struct {
 	Range
-	Indexed    bool                  // the key index covers this range; otherwise any event in it may match
-	candidates []eventstore.Position // positions of the candidate events, in search order
+	Indexed    bool              // the key index covers this range; otherwise any event in it may match
+	candidates []domain.Position // positions of the candidate events, in search order
 }
 
 const searchKeyIndexSQL = `-- queries.searchIndex
@@ -48,7 +48,7 @@ func (db *Database) SearchKeyIndex(ctx context.Context, s KeyIndexQuery, all Ran
 
 // RangeAndCandidates returns the log range to read and the candidate positions in it. The positions are nil, meaning scan the whole
 // range, if the key index does not cover it or the candidates are so dense that a scan is cheaper.
-func (p SearchRange) RangeAndCandidates() (Range, []eventstore.Position) {
+func (p SearchRange) RangeAndCandidates() (Range, []domain.Position) {
 	if !p.Indexed {
 		return p.Range, nil
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // fromFirstPartSQL ends a search with the first partitions that may have the kind, so that reading the results locks only those.
@@ -32,7 +33,7 @@ select p.last, array(
 
 // positionsOfKindSQL finds the kinds of events that an archiver keeps asking for, and catalog snapshots. They are so few among a
 // busy log's events that scanning for them would take longer than the work that needs them.
-var positionsOfKindSQL = map[eventstore.Kind]string{
+var positionsOfKindSQL = map[domain.Kind]string{
 	eventstore.MessageErased:   rarePositionsSQL,
 	eventstore.CatalogSnapshot: rarePositionsSQL,
 	eventstore.LogSealed:       notePositionsSQL,
@@ -48,7 +49,7 @@ func (f *EventsFilter) hasIndexedKind() bool {
 }
 
 // searchKindIndex is like SearchKeyIndex, for the events of one kind.
-func (db *Database) searchKindIndex(ctx context.Context, kind eventstore.Kind, all Range, enough int) (p SearchRange, err error) {
+func (db *Database) searchKindIndex(ctx context.Context, kind domain.Kind, all Range, enough int) (p SearchRange, err error) {
 	if all.High-all.Low < minIndexedRange {
 		return SearchRange{Range: all}, nil
 	}

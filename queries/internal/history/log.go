@@ -9,6 +9,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/queries/internal/stmt"
 )
 
@@ -101,7 +102,7 @@ func (l *Log) runWithArchiveFallback(ctx context.Context, onServer func(context.
 	}
 	v := &View{}
 	withoutArchive := func(db *Database) error {
-		return db.withBoundary(ctx, func(boundary eventstore.Position) error {
+		return db.withBoundary(ctx, func(boundary domain.Position) error {
 			v = &View{db: db, boundary: boundary}
 			return ask(v)
 		})
@@ -123,8 +124,8 @@ func (l *Log) runWithArchiveFallback(ctx context.Context, onServer func(context.
 }
 
 func (l *Log) runWithArchive(ctx context.Context, read func(context.Context, func(*archive.Snapshot) error) error, ask func(*View) error) error {
-	return l.primary.withBoundary(ctx, func(boundary eventstore.Position) error {
-		var reached eventstore.Position // the archiver's progress; read first, so the archive's manifest must cover it
+	return l.primary.withBoundary(ctx, func(boundary domain.Position) error {
+		var reached domain.Position // the archiver's progress; read first, so the archive's manifest must cover it
 		if err := l.primary.Pool.QueryRow(ctx, archivedToSQL).Scan(&reached); err != nil {
 			return err
 		}
@@ -140,7 +141,7 @@ func (l *Log) runWithArchive(ctx context.Context, read func(context.Context, fun
 
 // withBoundary runs the callback with the current boundary between the archive and the database. If retention moves the
 // boundary meanwhile, the callback may have looked for events on the wrong side, so it is run again.
-func (db *Database) withBoundary(ctx context.Context, ask func(boundary eventstore.Position) error) error {
+func (db *Database) withBoundary(ctx context.Context, ask func(boundary domain.Position) error) error {
 	before, err := db.Begin(ctx)
 	if err != nil {
 		return err
@@ -153,7 +154,7 @@ func (db *Database) withBoundary(ctx context.Context, ask func(boundary eventsto
 		}
 		before = after
 	}
-	e := eventstore.NewError(eventstore.Busy, "Retention is dropping events that the request reads; try again soon.")
+	e := domain.NewError(domain.Busy, "Retention is dropping events that the request reads; try again soon.")
 	e.RetryAfter = time.Second
 	return e
 }
@@ -171,7 +172,7 @@ order by 1`
 
 // viewWithArchive returns a view that continues into an archive. reached is the position up to which the continuous
 // archiver has written the archive and verified that it belongs to this log.
-func (db *Database) viewWithArchive(ctx context.Context, s *archive.Snapshot, boundary, reached eventstore.Position) (_ *View, err error) {
+func (db *Database) viewWithArchive(ctx context.Context, s *archive.Snapshot, boundary, reached domain.Position) (_ *View, err error) {
 	a := &Archive{Files: s, End: boundary - 1, db: db}
 	switch {
 	case s.Last < a.End && reached >= a.End:
@@ -183,6 +184,6 @@ func (db *Database) viewWithArchive(ctx context.Context, s *archive.Snapshot, bo
 			return nil, err
 		}
 	}
-	a.erased, err = stmt.Collect(ctx, db.Pool, pgx.RowTo[eventstore.MessageID], erasedSinceSQL, s.Erased)
+	a.erased, err = stmt.Collect(ctx, db.Pool, pgx.RowTo[domain.MessageID], erasedSinceSQL, s.Erased)
 	return &View{db: db, boundary: boundary, archived: a}, err
 }

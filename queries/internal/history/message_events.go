@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
 	"leat/queries/internal/stmt"
@@ -206,7 +207,7 @@ func (db *Database) history(ctx context.Context, b *record.Creation, after reque
 	}
 	parked, err := db.parkingEvents(ctx, []record.Creation{*b})
 	for _, e := range parked[b.ID] {
-		if e.Position > eventstore.Position(after) {
+		if e.Position > domain.Position(after) {
 			events = append(events, e)
 		}
 	}
@@ -245,7 +246,7 @@ cross join lateral (
 // DeadLetterPositions returns the position at which each message was dead-lettered, or Infinity. A dead letter's history ends there, so
 // later events need not be searched. This is only an optimization: during a rebuild of the queue views, and on a
 // replica, it returns Infinity for all messages.
-func (db *Database) DeadLetterPositions(ctx context.Context, messages []record.Creation) ([]eventstore.Position, error) {
+func (db *Database) DeadLetterPositions(ctx context.Context, messages []record.Creation) ([]domain.Position, error) {
 	ids, channels, list := record.MessageParameters(messages)
 	for i := range list {
 		list[i] = Infinity
@@ -255,7 +256,7 @@ func (db *Database) DeadLetterPositions(ctx context.Context, messages []record.C
 	}
 	var (
 		n     int
-		death eventstore.Position
+		death domain.Position
 	)
 	batch := &pgx.Batch{}
 	batch.Queue(stmt.LockTimeoutSQL, "100ms")
@@ -268,7 +269,7 @@ func (db *Database) DeadLetterPositions(ctx context.Context, messages []record.C
 		return err
 	})
 	err := db.Pool.SendBatch(ctx, batch).Close()
-	if errors.Is(eventstore.FromPg(err), &eventstore.Error{Code: eventstore.Busy}) {
+	if errors.Is(eventstore.FromPg(err), &domain.Error{Code: domain.Busy}) {
 		return list, nil
 	}
 	return list, err

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
 )
@@ -13,7 +14,7 @@ import (
 // The methods in this file look up the events of messages, wherever they are. Retention keeps the events of a message
 // that is still in use, so the database may have a message from before the boundary, and is asked first.
 
-func (v *View) isOld(id eventstore.MessageID) bool { return v.isArchived(eventstore.Position(id)) }
+func (v *View) isOld(id domain.MessageID) bool { return v.isArchived(domain.Position(id)) }
 
 // ShowEvents says that the query returns the events of messages, and not only their state. The history of a dead letter that
 // retention has kept then comes from the archive, which also has the circuit events that name it. The query has to report Omitted.
@@ -47,7 +48,7 @@ func (v *View) wasDeadLettered(ctx context.Context, b *record.Creation) (bool, e
 		return false, err
 	}
 	if v.deadLettered == nil {
-		v.deadLettered = map[eventstore.MessageID]bool{}
+		v.deadLettered = map[domain.MessageID]bool{}
 	}
 	v.deadLettered[b.ID] = found
 	return found, nil
@@ -68,9 +69,9 @@ func (v *View) archiveFor(ctx context.Context, b *record.Creation) (*Archive, er
 
 // Ancestry returns a message, the message that it was copied from, and so on. It ends at the origin, or after the given
 // number of steps. It returns nothing if the message does not exist.
-func (v *View) Ancestry(ctx context.Context, id eventstore.MessageID, steps int) (path []record.Creation, err error) {
+func (v *View) Ancestry(ctx context.Context, id domain.MessageID, steps int) (path []record.Creation, err error) {
 	for id != 0 && len(path) <= steps {
-		more, err := v.creationsWithAncestors(ctx, []eventstore.MessageID{id}, steps-len(path))
+		more, err := v.creationsWithAncestors(ctx, []domain.MessageID{id}, steps-len(path))
 		if err != nil || len(more) == 0 {
 			return path, err
 		}
@@ -83,29 +84,29 @@ func (v *View) Ancestry(ctx context.Context, id eventstore.MessageID, steps int)
 }
 
 // Creations returns how each message entered its channel, in any order, omitting unknown messages.
-func (v *View) Creations(ctx context.Context, ids []eventstore.MessageID) ([]record.Creation, error) {
+func (v *View) Creations(ctx context.Context, ids []domain.MessageID) ([]record.Creation, error) {
 	return v.creationsWithAncestors(ctx, ids, 0)
 }
 
 // creationsWithAncestors also returns the ancestors that the database finds within the given number of steps.
-func (v *View) creationsWithAncestors(ctx context.Context, ids []eventstore.MessageID, steps int) (list []record.Creation, err error) {
+func (v *View) creationsWithAncestors(ctx context.Context, ids []domain.MessageID, steps int) (list []record.Creation, err error) {
 	if v.db != nil {
 		list, err = v.db.creationsWithAncestors(ctx, ids, steps)
 	}
-	found := map[eventstore.MessageID]bool{}
+	found := map[domain.MessageID]bool{}
 	for i := range list {
 		found[list[i].ID] = true
 	}
 	if err != nil {
 		return list, err
 	}
-	more, err := v.archivedCreations(ctx, slices.DeleteFunc(slices.Clone(ids), func(id eventstore.MessageID) bool { return found[id] }))
+	more, err := v.archivedCreations(ctx, slices.DeleteFunc(slices.Clone(ids), func(id domain.MessageID) bool { return found[id] }))
 	return append(list, more...), err
 }
 
 // archivedCreations looks for messages that the database lacks in the archive, if they are old enough.
-func (v *View) archivedCreations(ctx context.Context, ids []eventstore.MessageID) ([]record.Creation, error) {
-	old := slices.DeleteFunc(slices.Clone(ids), func(id eventstore.MessageID) bool { return !v.isOld(id) })
+func (v *View) archivedCreations(ctx context.Context, ids []domain.MessageID) ([]record.Creation, error) {
+	old := slices.DeleteFunc(slices.Clone(ids), func(id domain.MessageID) bool { return !v.isOld(id) })
 	if len(old) == 0 {
 		return nil, nil
 	}
@@ -117,7 +118,7 @@ func (v *View) archivedCreations(ctx context.Context, ids []eventstore.MessageID
 }
 
 // findCreation returns how a message entered its channel, or nil if the message does not exist.
-func (v *View) findCreation(ctx context.Context, id eventstore.MessageID) (*record.Creation, error) {
+func (v *View) findCreation(ctx context.Context, id domain.MessageID) (*record.Creation, error) {
 	found, err := v.Ancestry(ctx, id, 0)
 	if err != nil || len(found) == 0 {
 		return nil, err
@@ -126,7 +127,7 @@ func (v *View) findCreation(ctx context.Context, id eventstore.MessageID) (*reco
 }
 
 // RequireCreation is like findCreation, but fails if there is no such message.
-func (v *View) RequireCreation(ctx context.Context, id eventstore.MessageID) (*record.Creation, error) {
+func (v *View) RequireCreation(ctx context.Context, id domain.MessageID) (*record.Creation, error) {
 	b, err := v.findCreation(ctx, id)
 	if err == nil && b == nil {
 		err = v.MessageNotFound(ctx, id)
@@ -135,7 +136,7 @@ func (v *View) RequireCreation(ctx context.Context, id eventstore.MessageID) (*r
 }
 
 // MessageNotFound distinguishes a message that never existed from a message that has left the log.
-func (v *View) MessageNotFound(ctx context.Context, id eventstore.MessageID) error {
+func (v *View) MessageNotFound(ctx context.Context, id domain.MessageID) error {
 	if !v.isOld(id) {
 		return v.db.notFoundError(ctx, id)
 	}

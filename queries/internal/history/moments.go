@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 	"leat/queries/internal/stmt"
 )
@@ -13,7 +14,7 @@ import (
 // Moment is a position in the log, with its time. A query as of a moment returns what the same query would have
 // returned then. Messages that were due count as ready. A lease that had expired, but was not yet swept, still exists.
 type Moment struct {
-	Position eventstore.Position // all events up to it had happened; 0 is before the first event
+	Position domain.Position // all events up to it had happened; 0 is before the first event
 	At       time.Time
 }
 
@@ -24,7 +25,7 @@ select coalesce(max(e.at), 'epoch')
 from leat_core.events_before($1, 20) e`
 
 // MomentAt returns the moment of a position that the database has.
-func (db *Database) MomentAt(ctx context.Context, p eventstore.Position) (m Moment, err error) {
+func (db *Database) MomentAt(ctx context.Context, p domain.Position) (m Moment, err error) {
 	settled, drawn, _, err := db.HeadAndTime(ctx)
 	if err == nil && settled < p && p <= drawn {
 		_, err = db.Store.Settle(ctx, p, time.Time{}, db.OpenTxTimeout)
@@ -32,7 +33,7 @@ func (db *Database) MomentAt(ctx context.Context, p eventstore.Position) (m Mome
 	switch {
 	case err != nil:
 	case p > drawn:
-		err = eventstore.NewError(eventstore.PositionAhead, "The log has not reached this position: its last position is %d.", drawn)
+		err = domain.NewError(domain.PositionAhead, "The log has not reached this position: its last position is %d.", drawn)
 	default:
 		err = db.Pool.QueryRow(ctx, timeOfPositionSQL, p).Scan(&m.At)
 		m.Position = p
@@ -50,7 +51,7 @@ select coalesce(leat_core.position_until($1, $2), 0)`
 func (db *Database) MomentOf(ctx context.Context, at time.Time) (m Moment, err error) {
 	settled, drawn, now, err := db.HeadAndTime(ctx)
 	if err == nil && at.After(now) {
-		err = eventstore.NewError(eventstore.PositionAhead, "That time is in the future: it is %s now.", now.UTC().Format(time.RFC3339Nano))
+		err = domain.NewError(domain.PositionAhead, "That time is in the future: it is %s now.", now.UTC().Format(time.RFC3339Nano))
 	}
 	if err != nil {
 		return m, stmt.Wrap(err, "find a time")
@@ -71,7 +72,7 @@ func (db *Database) MomentOf(ctx context.Context, at time.Time) (m Moment, err e
 }
 
 // CheckPositionRetained refuses positions before the beginning of the log.
-func (db *Database) CheckPositionRetained(ctx context.Context, p eventstore.Position) error {
+func (db *Database) CheckPositionRetained(ctx context.Context, p domain.Position) error {
 	err := db.CheckRetained(ctx, p+1)
 	if gone := AsDropped(err); gone != nil {
 		gone.Message += " For an earlier moment, the statistics (leat stats) have the numbers of messages, " +
@@ -108,7 +109,7 @@ func (l *Log) CatalogMoment(ctx context.Context, m Moment) (found Moment, err er
 }
 
 // positionAtTime is the Go equivalent of positionAtTimeSQL.
-func (a *Archive) positionAtTime(at time.Time) (p eventstore.Position, err error) {
+func (a *Archive) positionAtTime(at time.Time) (p domain.Position, err error) {
 	end, err := a.Files.FirstSince(at.Add(eventstore.ClockSlack), 1, a.End)
 	if err != nil {
 		return 0, err
@@ -123,7 +124,7 @@ func (a *Archive) positionAtTime(at time.Time) (p eventstore.Position, err error
 }
 
 // IsArchived reports whether the state at a position can be known only from the archive.
-func (l *Log) IsArchived(ctx context.Context, p eventstore.Position) (bool, error) {
+func (l *Log) IsArchived(ctx context.Context, p domain.Position) (bool, error) {
 	if l.archive == nil {
 		return false, nil
 	}
@@ -162,10 +163,10 @@ select coalesce(least(
 
 // CheckReconstructable refuses a moment at which queues held messages that have left the log. With a
 // channel it checks only that queue.
-func (db *Database) CheckReconstructable(ctx context.Context, m Moment, channel *eventstore.ChannelID) error {
+func (db *Database) CheckReconstructable(ctx context.Context, m Moment, channel *domain.ChannelID) error {
 	var (
 		all   bool
-		first eventstore.Position
+		first domain.Position
 	)
 	// Fail if retention has dropped this position since m was looked up, because then it is not even known which
 	// channels existed.
@@ -178,7 +179,7 @@ func (db *Database) CheckReconstructable(ctx context.Context, m Moment, channel 
 	if err := db.Pool.QueryRow(ctx, reconstructableFromSQL).Scan(&first); err != nil {
 		return err
 	}
-	e := eventstore.NewError(eventstore.EventsGone,
+	e := domain.NewError(domain.EventsGone,
 		"The messages of queues are known from position %d on: parts of the log before it were dropped or lost.", first)
 	e.First = first
 	return e
@@ -206,12 +207,12 @@ from (
 
 // CheckSettingsKnown returns events_gone if some channel's settings at moment m are unknown, because retention dropped their
 // events and they have changed since. If channel is not nil, only that channel is checked.
-func (db *Database) CheckSettingsKnown(ctx context.Context, m Moment, channel *eventstore.ChannelID) error {
-	var first eventstore.Position
+func (db *Database) CheckSettingsKnown(ctx context.Context, m Moment, channel *domain.ChannelID) error {
+	var first domain.Position
 	if err := db.Pool.QueryRow(ctx, checkSettingsKnownSQL, m.Position, channel).Scan(&first); err != nil || first == 0 {
 		return err
 	}
-	e := eventstore.NewError(eventstore.EventsGone,
+	e := domain.NewError(domain.EventsGone,
 		"The settings of channels are known from position %d on: retention has dropped the events before it.", first)
 	e.First = first
 	return e

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries/internal/record"
 )
@@ -14,13 +14,13 @@ import (
 // rest of the period from the database with a statement of its own.
 type OlderEvents struct {
 	reader  *LogReader
-	unseen  eventstore.Position // the newest position that next has not visited
-	Omitted []spec.Omission     // what the whole period lacks, in either place
+	unseen  domain.Position // the newest position that next has not visited
+	Omitted []spec.Omission // what the whole period lacks, in either place
 }
 
 // ReadNewer calls inDatabase to read a period's events after a position, and returns a reader of the others. It may call
 // inDatabase more than once.
-func (l *Log) ReadNewer(ctx context.Context, f EventsFilter, inDatabase func(db *Database, after eventstore.Position) error) (_ *OlderEvents, err error) {
+func (l *Log) ReadNewer(ctx context.Context, f EventsFilter, inDatabase func(db *Database, after domain.Position) error) (_ *OlderEvents, err error) {
 	f.Backwards = true
 	f.AcrossGaps = true
 	f.WithArchive = true
@@ -61,10 +61,10 @@ func (o *OlderEvents) PassPeriod() {
 }
 
 // Narrow restricts further reads to some kinds of events.
-func (o *OlderEvents) Narrow(kinds []eventstore.Kind) { o.reader.filter.Kinds = kinds }
+func (o *OlderEvents) Narrow(kinds []domain.Kind) { o.reader.filter.Kinds = kinds }
 
 // FirstLost returns the first position that is in neither the archive nor the database, or Infinity.
-func (o *OlderEvents) FirstLost(ctx context.Context) (lost eventstore.Position, err error) {
+func (o *OlderEvents) FirstLost(ctx context.Context) (lost domain.Position, err error) {
 	err = o.reader.log.ReadOnPrimary(ctx, func(v *View) error {
 		if err := v.CheckRetained(ctx, 1); err != nil {
 			return err
@@ -76,7 +76,7 @@ func (o *OlderEvents) FirstLost(ctx context.Context) (lost eventstore.Position, 
 		}
 		return err
 	})
-	if errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
+	if errors.Is(err, &domain.Error{Code: domain.EventsGone}) {
 		return 1, nil
 	}
 	return lost, err

@@ -10,13 +10,14 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries/internal/stmt"
 )
 
 // historyStart is where the log, or the archive, has all events from.
 type historyStart struct {
-	position eventstore.Position
+	position domain.Position
 	at       time.Time // of the first event; zero if there is none
 }
 
@@ -43,7 +44,7 @@ func (a *Archive) start(ofLog historyStart) (historyStart, error) {
 }
 
 // cuts reports whether events before s are gone that a request from this position and time on asks for. Either may be zero.
-func (s historyStart) cuts(from eventstore.Position, since time.Time) bool {
+func (s historyStart) cuts(from domain.Position, since time.Time) bool {
 	return s.position > 1 && from < s.position && since.Before(s.at)
 }
 
@@ -100,7 +101,7 @@ func (v *View) explainStart(ctx context.Context, p *Period, f *EventsFilter, how
 	}
 	leftInArchive := v.boundary > 0 && p.boundary == 0
 	if v.db != nil && !leftInArchive && p.oldest == 0 && f.matchesMessageEvents() {
-		var first eventstore.Position
+		var first domain.Position
 		if err := v.db.Pool.QueryRow(ctx, oldestEventSQL, p.start.position).Scan(&first); err != nil {
 			return err
 		}
@@ -151,7 +152,7 @@ func (db *Database) gapsIn(ctx context.Context, since, until time.Time) ([]spec.
 	return gapOmissions(gaps), stmt.Wrap(err, "find the gaps of a period")
 }
 
-func gapOmissions(gaps [][2]eventstore.Position) (omitted []spec.Omission) {
+func gapOmissions(gaps [][2]domain.Position) (omitted []spec.Omission) {
 	for _, gap := range gaps {
 		omitted = append(omitted, spec.Omission{Reason: "gap", Detail: fmt.Sprintf("Positions %d to %d are missing from the log.", gap[0], gap[1])})
 	}
@@ -159,7 +160,7 @@ func gapOmissions(gaps [][2]eventstore.Position) (omitted []spec.Omission) {
 }
 
 // Dropped says if events from a position and a time on are in neither the database nor the archive.
-func (l *Log) Dropped(ctx context.Context, from eventstore.Position, since time.Time) (omitted []spec.Omission, err error) {
+func (l *Log) Dropped(ctx context.Context, from domain.Position, since time.Time) (omitted []spec.Omission, err error) {
 	err = l.ReadOnPrimary(ctx, func(v *View) error {
 		omitted, err = v.Dropped(ctx, from, since)
 		return err
@@ -179,15 +180,15 @@ func (v *View) Omitted() []spec.Omission {
 }
 
 // DroppedSince is like Dropped for the events since a message was created, but does not fail for want of the archive.
-func (v *View) DroppedSince(ctx context.Context, id eventstore.MessageID) ([]spec.Omission, error) {
+func (v *View) DroppedSince(ctx context.Context, id domain.MessageID) ([]spec.Omission, error) {
 	if v.isOld(id) && v.optionalArchive() == nil {
 		return v.Omitted(), nil
 	}
-	return v.Dropped(ctx, eventstore.Position(id), time.Time{})
+	return v.Dropped(ctx, domain.Position(id), time.Time{})
 }
 
 // Dropped is like Log.Dropped.
-func (v *View) Dropped(ctx context.Context, from eventstore.Position, since time.Time) (_ []spec.Omission, err error) {
+func (v *View) Dropped(ctx context.Context, from domain.Position, since time.Time) (_ []spec.Omission, err error) {
 	var start historyStart
 	if v.db != nil {
 		// Only logStart opens the oldest partition, which a question about later events must not need.

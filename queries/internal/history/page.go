@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 )
 
@@ -15,16 +16,16 @@ const minPageMessages = 4
 
 // Arrival identifies a message to load.
 type Arrival struct {
-	ID       eventstore.MessageID
-	Position eventstore.Position // of the event that published or copied it; 0 if unknown
+	ID       domain.MessageID
+	Position domain.Position // of the event that published or copied it; 0 if unknown
 }
 
 // PageRequest asks for the content and the histories of messages.
 type PageRequest struct {
 	Messages    []Arrival
-	Channels    []eventstore.ChannelID // the messages are in these; nil if they may be in any
-	Consecutive bool                   // their channels got no other messages between them
-	MaxBytes    int                    // limits the payloads, and separately the histories
+	Channels    []domain.ChannelID // the messages are in these; nil if they may be in any
+	Consecutive bool               // their channels got no other messages between them
+	MaxBytes    int                // limits the payloads, and separately the histories
 }
 
 // Page is a view that has loaded some messages together, so that replaying them reads nothing more. Their events are reduced
@@ -34,7 +35,7 @@ type Page struct {
 	*View
 	Covered int // how many of the requested messages it has dealt with, from the first on
 
-	messages map[eventstore.MessageID]*loadedMessage
+	messages map[domain.MessageID]*loadedMessage
 	now      time.Time
 }
 
@@ -44,8 +45,8 @@ type loadedMessage struct {
 	origin *record.Event   // has the content
 	events []*record.Event // in order; the messages of a batch share them
 
-	index     int                   // in the request
-	positions []eventstore.Position // of its events in the database
+	index     int               // in the request
+	positions []domain.Position // of its events in the database
 }
 
 // ownEvent returns the event that created the message, or nil.
@@ -76,7 +77,7 @@ func (v *View) LoadPage(ctx context.Context, r PageRequest) (*Page, error) {
 }
 
 // RequireCreation is like View.RequireCreation.
-func (p *Page) RequireCreation(ctx context.Context, id eventstore.MessageID) (*record.Creation, error) {
+func (p *Page) RequireCreation(ctx context.Context, id domain.MessageID) (*record.Creation, error) {
 	if m := p.messages[id]; m != nil {
 		return &m.Creation, nil
 	}

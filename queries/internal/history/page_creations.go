@@ -9,19 +9,20 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
 
 // loadCreations returns the requested messages in their order, except those that are unknown or are being erased.
 func (l *pageLoader) loadCreations(ctx context.Context) (list []*loadedMessage, err error) {
-	found := make(map[eventstore.MessageID]record.Creation, len(l.Messages))
+	found := make(map[domain.MessageID]record.Creation, len(l.Messages))
 	if l.view.db != nil {
 		if err := l.readCreations(ctx, found); err != nil {
 			return nil, err
 		}
 	}
-	var unlocated, absent []eventstore.MessageID
+	var unlocated, absent []domain.MessageID
 	for _, m := range l.Messages {
 		switch _, known := found[m.ID]; {
 		case known:
@@ -54,23 +55,23 @@ func (l *pageLoader) loadCreations(ctx context.Context) (list []*loadedMessage, 
 
 // readCreations adds the creations that the database has in a sweep, or at the requested positions. Unlike View.Creations, it
 // neither searches for each copy, nor opens a closed partition for each message.
-func (l *pageLoader) readCreations(ctx context.Context, found map[eventstore.MessageID]record.Creation) error {
+func (l *pageLoader) readCreations(ctx context.Context, found map[domain.MessageID]record.Creation) error {
 	if err := l.sweep(ctx, found); err != nil {
 		return err
 	}
-	var positions []eventstore.Position
+	var positions []domain.Position
 	for _, m := range l.Messages {
 		_, known := found[m.ID]
 		_, swept := l.swept[m.ID]
 		if !known && (m.Position > 0 || !swept) {
-			positions = append(positions, cmp.Or(m.Position, eventstore.Position(m.ID))) // these are equal, except for a copy
+			positions = append(positions, cmp.Or(m.Position, domain.Position(m.ID))) // these are equal, except for a copy
 		}
 	}
 	return l.readCreationsAt(ctx, positions, found)
 }
 
 // readCreationsAt adds the requested messages that the events at some positions have created, and completes all that were found.
-func (l *pageLoader) readCreationsAt(ctx context.Context, positions []eventstore.Position, found map[eventstore.MessageID]record.Creation) error {
+func (l *pageLoader) readCreationsAt(ctx context.Context, positions []domain.Position, found map[domain.MessageID]record.Creation) error {
 	err := l.readEventsAt(ctx, positions, func(row *record.Event) { l.addCreations(found, row) })
 	if err != nil || len(found) == 0 {
 		return err
@@ -82,7 +83,7 @@ func (l *pageLoader) readCreationsAt(ctx context.Context, positions []eventstore
 }
 
 // addCreations adds the requested messages that an event has created, given its row.
-func (l *pageLoader) addCreations(found map[eventstore.MessageID]record.Creation, row *record.Event) {
+func (l *pageLoader) addCreations(found map[domain.MessageID]record.Creation, row *record.Event) {
 	if row.Kind != eventstore.MessagePublished && row.Kind != eventstore.MessageCopied { // kinds: arrives
 		return
 	}
@@ -105,14 +106,14 @@ func copyOf[T any](p *T) *T {
 
 // searchCreations searches for the creation of each message. The event of a large batch of copies lies far after their IDs, but
 // once it is found for some of them, it also has the others.
-func (l *pageLoader) searchCreations(ctx context.Context, ids []eventstore.MessageID, found map[eventstore.MessageID]record.Creation) error {
+func (l *pageLoader) searchCreations(ctx context.Context, ids []domain.MessageID, found map[domain.MessageID]record.Creation) error {
 	for len(ids) > 0 {
 		n := min(len(ids), maxSearchesPerStatement)
 		list, err := l.view.Creations(ctx, ids[:n])
 		if err != nil {
 			return err
 		}
-		batches := map[eventstore.Position]bool{}
+		batches := map[domain.Position]bool{}
 		for _, b := range list {
 			found[b.ID] = b
 			if !b.Archived {
@@ -122,12 +123,12 @@ func (l *pageLoader) searchCreations(ctx context.Context, ids []eventstore.Messa
 		if ids = ids[n:]; len(ids) == 0 || len(batches) == 0 || len(batches) > n/minPageMessages {
 			continue
 		}
-		others := map[eventstore.MessageID]record.Creation{}
+		others := map[domain.MessageID]record.Creation{}
 		if err := l.readCreationsAt(ctx, slices.Collect(maps.Keys(batches)), others); err != nil {
 			return err
 		}
 		maps.Copy(found, others)
-		ids = slices.DeleteFunc(ids, func(id eventstore.MessageID) bool { return found[id].ID == id })
+		ids = slices.DeleteFunc(ids, func(id domain.MessageID) bool { return found[id].ID == id })
 	}
 	return nil
 }
@@ -138,9 +139,9 @@ from unnest($1::bigint[]) m (id)
 where (select leat_core.forgotten($2)) @> m.id`
 
 // removeForgotten removes the messages whose first event retention has kept only for the sake of others.
-func (db *Database) removeForgotten(ctx context.Context, found map[eventstore.MessageID]record.Creation) error {
+func (db *Database) removeForgotten(ctx context.Context, found map[domain.MessageID]record.Creation) error {
 	ids := slices.Collect(maps.Keys(found))
-	forgotten, err := stmt.Collect(ctx, db.Pool, pgx.RowTo[eventstore.MessageID], forgottenSQL, stmt.Int64s(ids), slices.Min(ids))
+	forgotten, err := stmt.Collect(ctx, db.Pool, pgx.RowTo[domain.MessageID], forgottenSQL, stmt.Int64s(ids), slices.Min(ids))
 	for _, id := range forgotten {
 		delete(found, id)
 	}
@@ -148,8 +149,8 @@ func (db *Database) removeForgotten(ctx context.Context, found map[eventstore.Me
 }
 
 // fillChannelStates fills in the state of each message's channel, or removes the message if the catalog lacks that.
-func (db *Database) fillChannelStates(ctx context.Context, found map[eventstore.MessageID]record.Creation) error {
-	channels := map[eventstore.ChannelID]*channelState{}
+func (db *Database) fillChannelStates(ctx context.Context, found map[domain.MessageID]record.Creation) error {
+	channels := map[domain.ChannelID]*channelState{}
 	for _, b := range found {
 		channels[b.ChannelID] = nil
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
@@ -22,21 +23,21 @@ type pageLoader struct {
 	bytes int // of the histories so far
 
 	// What it has read from the database:
-	events  map[eventstore.Position]*record.Event
-	origins map[eventstore.MessageID]*record.Event   // with their content
-	swept   map[eventstore.MessageID][]*record.Event // for each message that a sweep has passed, the events there that list it
+	events  map[domain.Position]*record.Event
+	origins map[domain.MessageID]*record.Event   // with their content
+	swept   map[domain.MessageID][]*record.Event // for each message that a sweep has passed, the events there that list it
 
-	requested map[eventstore.MessageID]bool
+	requested map[domain.MessageID]bool
 }
 
 func newPageLoader(v *View, r PageRequest) *pageLoader {
 	n := len(r.Messages)
 	l := &pageLoader{
 		PageRequest: r, view: v,
-		events:    make(map[eventstore.Position]*record.Event, 3*n), // most messages arrive, are delivered and are acked
-		origins:   make(map[eventstore.MessageID]*record.Event, n),
-		swept:     make(map[eventstore.MessageID][]*record.Event, n),
-		requested: make(map[eventstore.MessageID]bool, n),
+		events:    make(map[domain.Position]*record.Event, 3*n), // most messages arrive, are delivered and are acked
+		origins:   make(map[domain.MessageID]*record.Event, n),
+		swept:     make(map[domain.MessageID][]*record.Event, n),
+		requested: make(map[domain.MessageID]bool, n),
 	}
 	for _, m := range r.Messages {
 		l.requested[m.ID] = true
@@ -49,7 +50,7 @@ func (l *pageLoader) load(ctx context.Context) (*Page, error) {
 	if err != nil {
 		return nil, err
 	}
-	page := &Page{View: l.view, messages: make(map[eventstore.MessageID]*loadedMessage, len(list))}
+	page := &Page{View: l.view, messages: make(map[domain.MessageID]*loadedMessage, len(list))}
 	if page.Covered, err = l.loadOrigins(ctx, list); err != nil {
 		return nil, err
 	}
@@ -107,7 +108,7 @@ from leat_core.closed_events($1) e` + joinChannelNameSQL + `
 where e.position is not null`
 
 // readEventsAt keeps the events at some positions, and visits their rows while it holds a connection.
-func (l *pageLoader) readEventsAt(ctx context.Context, positions []eventstore.Position, visit func(row *record.Event)) error {
+func (l *pageLoader) readEventsAt(ctx context.Context, positions []domain.Position, visit func(row *record.Event)) error {
 	if len(positions) == 0 {
 		return nil
 	}
@@ -144,20 +145,20 @@ func scanOrigin(row pgx.CollectableRow) (e record.Event, err error) {
 
 // readOrigins reads the content that the sweep has not found. It may stop once that has MaxBytes.
 func (l *pageLoader) readOrigins(ctx context.Context, list []*loadedMessage) error {
-	var ids []eventstore.MessageID
+	var ids []domain.MessageID
 	for _, m := range list {
 		if !m.Archived && l.origins[m.Origin] == nil {
 			ids = append(ids, m.Origin)
 		}
 	}
 	add := func(e *record.Event) error {
-		l.origins[eventstore.MessageID(e.Position)] = e
+		l.origins[domain.MessageID(e.Position)] = e
 		return nil
 	}
 	if err := l.sweepOrigins(ctx, ids, add); err != nil {
 		return err
 	}
-	ids = slices.DeleteFunc(ids, func(id eventstore.MessageID) bool { return l.origins[id] != nil })
+	ids = slices.DeleteFunc(ids, func(id domain.MessageID) bool { return l.origins[id] != nil })
 	if len(ids) == 0 {
 		return nil
 	}
@@ -179,7 +180,7 @@ func (l *pageLoader) loadOrigins(ctx context.Context, list []*loadedMessage) (co
 			if err != nil {
 				return 0, err
 			}
-			if m.origin, err = a.Event(ctx, eventstore.Position(m.Origin)); err != nil {
+			if m.origin, err = a.Event(ctx, domain.Position(m.Origin)); err != nil {
 				return 0, err
 			}
 		}
@@ -203,11 +204,11 @@ func (l *pageLoader) loadHistories(ctx context.Context, list []*loadedMessage) e
 	if err := l.findPositions(ctx, list); err != nil {
 		return err
 	}
-	var unread []eventstore.Position
+	var unread []domain.Position
 	for _, m := range list {
 		unread = append(unread, m.positions...)
 	}
-	unread = slices.DeleteFunc(unread, func(p eventstore.Position) bool { return l.events[p] != nil })
+	unread = slices.DeleteFunc(unread, func(p domain.Position) bool { return l.events[p] != nil })
 	if err := l.readEventsAt(ctx, unread, func(*record.Event) {}); err != nil {
 		return err
 	}
@@ -231,13 +232,13 @@ func (l *pageLoader) loadHistories(ctx context.Context, list []*loadedMessage) e
 }
 
 func (l *pageLoader) wasDeadLettered(m *loadedMessage) bool {
-	return slices.ContainsFunc(m.positions, func(p eventstore.Position) bool {
+	return slices.ContainsFunc(m.positions, func(p domain.Position) bool {
 		return l.events[p] != nil && l.events[p].Kind == eventstore.MessageDeadLettered
 	})
 }
 
 // addEventsAfter completes a history with the events that the database has after a position.
-func (l *pageLoader) addEventsAfter(after eventstore.Position, m *loadedMessage) {
+func (l *pageLoader) addEventsAfter(after domain.Position, m *loadedMessage) {
 	for _, p := range m.positions {
 		if l.events[p] == nil { // retention has just dropped it, so the message is left to the view
 			m.events = nil
@@ -276,7 +277,7 @@ func (l *pageLoader) addArchivedEvents(ctx context.Context, list []*loadedMessag
 		e        *record.Event
 		tooLarge error
 	)
-	erased := map[eventstore.Position][]*loadedMessage{}
+	erased := map[domain.Position][]*loadedMessage{}
 	err = a.eachEventOf(creationsOf(list), func(n int, w *wire.Event) bool {
 		bytes := record.DecodedEventBytes
 		if e == nil || e.Position != w.Position {
@@ -299,7 +300,7 @@ func (l *pageLoader) addArchivedEvents(ctx context.Context, list []*loadedMessag
 }
 
 // addErasures adds the message.erased events at some positions to the histories of their messages.
-func (a *Archive) addErasures(ctx context.Context, erased map[eventstore.Position][]*loadedMessage) error {
+func (a *Archive) addErasures(ctx context.Context, erased map[domain.Position][]*loadedMessage) error {
 	for _, p := range slices.Sorted(maps.Keys(erased)) {
 		e, err := a.Event(ctx, p)
 		if err != nil {

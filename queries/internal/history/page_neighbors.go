@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
@@ -19,15 +20,15 @@ const promptInterval = 5 * time.Second
 // neighbor follows one message through a sweep or a scan of its channel, to tell where the search in message_events.go would stop.
 type neighbor struct {
 	*loadedMessage
-	complete  bool                // it has ended among the nearby events, so only republishes and parkings can follow
-	irregular bool                // the scan cannot tell, so the message needs a search of its own
-	leftAt    eventstore.Position // where it left its queue, or 0
-	restingAt time.Time           // the time of an event that may have been its end
-	dead      bool                // that event has dead-lettered it
+	complete  bool            // it has ended among the nearby events, so only republishes and parkings can follow
+	irregular bool            // the scan cannot tell, so the message needs a search of its own
+	leftAt    domain.Position // where it left its queue, or 0
+	restingAt time.Time       // the time of an event that may have been its end
+	dead      bool            // that event has dead-lettered it
 }
 
 // leavesQueue reports whether a kind of event ends a message for certain. An expired one may still be dead-lettered.
-func leavesQueue(kind eventstore.Kind) bool {
+func leavesQueue(kind domain.Kind) bool {
 	move, moves := record.Transitions[kind]
 	return moves && move.State == nil && kind != eventstore.MessageExpired
 }
@@ -37,7 +38,7 @@ func (n *neighbor) follow(e *record.Event) {
 	if leavesQueue(e.Kind) {
 		n.leftAt = e.Position
 	}
-	if e.Position-eventstore.Position(n.ID) > lateEventDistance {
+	if e.Position-domain.Position(n.ID) > lateEventDistance {
 		return
 	}
 	if n.dead && (leavesQueue(e.Kind) || e.Kind == eventstore.MessageRecovered) { // so its death was not its end
@@ -111,7 +112,7 @@ func (l *pageLoader) scanToEnd(ctx context.Context, list []*neighbor) error {
 			return err
 		}
 	}
-	nearby := Range{eventstore.Position(list[0].ID), eventstore.Position(list[len(list)-1].ID) + lateEventDistance}
+	nearby := Range{domain.Position(list[0].ID), domain.Position(list[len(list)-1].ID) + lateEventDistance}
 	if err := l.scan(ctx, list, nearby, active); err != nil {
 		return err
 	}
@@ -169,7 +170,7 @@ const fromLateEventsSQL = `
 func (l *pageLoader) scan(ctx context.Context, list []*neighbor, nearby, late Range) error {
 	ids := idsOf(list)
 	first, last := ids[0], ids[len(ids)-1]
-	late.Low = max(late.Low, eventstore.Position(last)+lateEventDistance+1) // the earlier ones are nearby events
+	late.Low = max(late.Low, domain.Position(last)+lateEventDistance+1) // the earlier ones are nearby events
 	return stmt.ScanWithCustomPlan(ctx, l.view.db.Pool, l.row.scanTargets(), func() error {
 		row := l.row.event()
 		for i := range listedBy(row, ids) {
@@ -191,7 +192,7 @@ func (l *pageLoader) addRepublishes(ctx context.Context, list []*neighbor) error
 		return nil
 	}
 	ids := idsOf(list)
-	channels := make([]eventstore.ChannelID, len(list))
+	channels := make([]domain.ChannelID, len(list))
 	for i, n := range list {
 		channels[i] = n.ChannelID
 	}
@@ -210,8 +211,8 @@ func (l *pageLoader) addRepublishes(ctx context.Context, list []*neighbor) error
 	}, neighborRepublishesSQL, stmt.Int32s(slices.Compact(channels)), ids[0], ids[len(ids)-1])
 }
 
-func idsOf(list []*neighbor) []eventstore.MessageID {
-	ids := make([]eventstore.MessageID, len(list))
+func idsOf(list []*neighbor) []domain.MessageID {
+	ids := make([]domain.MessageID, len(list))
 	for i, n := range list {
 		ids[i] = n.ID
 	}
@@ -219,7 +220,7 @@ func idsOf(list []*neighbor) []eventstore.MessageID {
 }
 
 // listedBy yields the indexes of those sorted IDs that an event lists.
-func listedBy(e *record.Event, ids []eventstore.MessageID) iter.Seq[int] {
+func listedBy(e *record.Event, ids []domain.MessageID) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		for _, id := range e.MessageIDs {
 			if i, found := slices.BinarySearch(ids, id); found && !yield(i) {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
@@ -145,14 +145,14 @@ func (l *pageLoader) searchEach(ctx context.Context, list []*loadedMessage) erro
 	}
 	type row struct {
 		Ordinal  int
-		Position eventstore.Position
+		Position domain.Position
 	}
 	return stmt.EachWithGenericPlan(ctx, l.view.db.Pool, pgx.RowToStructByPos[row], func(r *row) error {
 		return l.addPosition(list[r.Ordinal-1], r.Position)
 	}, historyPositionsSQL, append(args, l.eventsLeft()+1)...)
 }
 
-func (l *pageLoader) addPosition(m *loadedMessage, p eventstore.Position) error {
+func (l *pageLoader) addPosition(m *loadedMessage, p domain.Position) error {
 	m.positions = append(m.positions, p)
 	return l.reserve(record.DecodedEventBytes)
 }

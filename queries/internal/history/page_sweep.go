@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
@@ -22,7 +23,7 @@ const (
 
 // denseRuns returns the parts of a sorted list in which one sweep is cheaper than a lookup for each message. The sweep reads
 // some positions beyond the part.
-func denseRuns(ids []eventstore.MessageID, beyond int) (runs [][]eventstore.MessageID) {
+func denseRuns(ids []domain.MessageID, beyond int) (runs [][]domain.MessageID) {
 	first := 0
 	for i, id := range ids {
 		if i+1 < len(ids) && ids[i+1]-id <= promptDistance {
@@ -58,8 +59,8 @@ from (
 order by e.position`
 
 // sweep reads the log wherever the requested messages lie close together, and adds the creations that it finds there.
-func (l *pageLoader) sweep(ctx context.Context, found map[eventstore.MessageID]record.Creation) error {
-	ids := make([]eventstore.MessageID, len(l.Messages))
+func (l *pageLoader) sweep(ctx context.Context, found map[domain.MessageID]record.Creation) error {
+	ids := make([]domain.MessageID, len(l.Messages))
 	for i, m := range l.Messages {
 		ids[i] = m.ID
 	}
@@ -72,7 +73,7 @@ func (l *pageLoader) sweep(ctx context.Context, found map[eventstore.MessageID]r
 	return nil
 }
 
-func (l *pageLoader) sweepRun(ctx context.Context, run []eventstore.MessageID, found map[eventstore.MessageID]record.Creation) error {
+func (l *pageLoader) sweepRun(ctx context.Context, run []domain.MessageID, found map[domain.MessageID]record.Creation) error {
 	histories := make([][]*record.Event, len(run))
 	room := l.eventsLeft()
 	first, last := run[0], run[len(run)-1]
@@ -107,7 +108,7 @@ func (l *pageLoader) keepPublish(row *record.Event) {
 	if row.Payload != nil {
 		origin := *e
 		origin.Payload = slices.Clone(row.Payload)
-		l.origins[eventstore.MessageID(e.Position)] = &origin
+		l.origins[domain.MessageID(e.Position)] = &origin
 	}
 }
 
@@ -120,7 +121,7 @@ where e.position between $1 and $2
   and octet_length(e.payload) <= ` + maxSweptPayloadSQL
 
 // sweepOrigins reads the content of those messages that lie close together.
-func (l *pageLoader) sweepOrigins(ctx context.Context, ids []eventstore.MessageID, visit func(*record.Event) error) error {
+func (l *pageLoader) sweepOrigins(ctx context.Context, ids []domain.MessageID, visit func(*record.Event) error) error {
 	for _, run := range denseRuns(slices.Compact(slices.Sorted(slices.Values(ids))), 0) {
 		if err := stmt.EachWithCustomPlan(ctx, l.view.db.Pool, scanOrigin, visit, sweepOriginsSQL, run[0], run[len(run)-1], stmt.Int64s(run)); err != nil {
 			return err

@@ -3,7 +3,7 @@ package history
 import (
 	"context"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
 )
@@ -20,7 +20,7 @@ cross join lateral leat_core.parking_events(g.channel, g.ids, g.offsets) e` + jo
 
 // parkingEvents returns the events with which replication points have parked messages, by message and in any order. The search for
 // a message's other events may find some of them too, but it ends with the transaction that wrote the message to its stream.
-func (db *Database) parkingEvents(ctx context.Context, list []record.Creation) (map[eventstore.MessageID][]record.Event, error) {
+func (db *Database) parkingEvents(ctx context.Context, list []record.Creation) (map[domain.MessageID][]record.Event, error) {
 	var (
 		ids, offsets []int64
 		channels     []int32
@@ -32,7 +32,7 @@ func (db *Database) parkingEvents(ctx context.Context, list []record.Creation) (
 			offsets = append(offsets, int64(*b.Offset))
 		}
 	}
-	byMessage := map[eventstore.MessageID][]record.Event{}
+	byMessage := map[domain.MessageID][]record.Event{}
 	if len(ids) == 0 {
 		return byMessage, nil
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/progress"
 	"leat/eventstore/readbudget"
 	"leat/queries/internal/record"
@@ -21,27 +21,27 @@ type LogReader struct {
 	log                 *Log
 	view                *View // where the next events are read: in the archive, or on the primary or the replica
 	filter              EventsFilter
-	channels            []eventstore.ChannelID
-	eventsLeft          int                   // how many more events the reader may return
-	remaining           Range                 // positions that are still to be read
-	mostRemaining       int64                 // the greatest size that remaining has had, against which progress is measured
-	endPosition         eventstore.Position   // end of the log when ReadLog was called; readable once earlier transactions have ended
-	mayAwaitOpenTx      bool                  // open transactions may hold some events back
-	scanWindow          Range                 // the range of log positions that one filtered query scans
-	candidates          []eventstore.Position // the only events of the window that may match; nil: any
-	indexCandidateCount int                   // number of candidate events that the key index has returned so far
-	windowWasCheap      bool                  // the current position range was cheap to scan, so the page may continue past it
-	nextRowLimit        int                   // how many rows to ask for next
-	maxBytes            int                   // bytes that the next chunk may have
-	filterMessage       *record.Creation      // the message whose events the filter selects, if any
-	withoutArchive      bool                  // when filtering by message: see Period
-	historyCursor       request.Cursor        // when filtering by message: the last event read from its history
-	pendingRestoreEvent *record.Event         // a pending log.restored event, which a tailing reader gets despite its filter
-	row                 eventScanner          // scan buffer, reused for every row
+	channels            []domain.ChannelID
+	eventsLeft          int               // how many more events the reader may return
+	remaining           Range             // positions that are still to be read
+	mostRemaining       int64             // the greatest size that remaining has had, against which progress is measured
+	endPosition         domain.Position   // end of the log when ReadLog was called; readable once earlier transactions have ended
+	mayAwaitOpenTx      bool              // open transactions may hold some events back
+	scanWindow          Range             // the range of log positions that one filtered query scans
+	candidates          []domain.Position // the only events of the window that may match; nil: any
+	indexCandidateCount int               // number of candidate events that the key index has returned so far
+	windowWasCheap      bool              // the current position range was cheap to scan, so the page may continue past it
+	nextRowLimit        int               // how many rows to ask for next
+	maxBytes            int               // bytes that the next chunk may have
+	filterMessage       *record.Creation  // the message whose events the filter selects, if any
+	withoutArchive      bool              // when filtering by message: see Period
+	historyCursor       request.Cursor    // when filtering by message: the last event read from its history
+	pendingRestoreEvent *record.Event     // a pending log.restored event, which a tailing reader gets despite its filter
+	row                 eventScanner      // scan buffer, reused for every row
 
-	chunkFrom eventstore.Position // where the current forward read of the database has begun
-	scanned   []*record.Event     // what the last scan of the archive has found, and Next has yet to return
-	scannedTo eventstore.Position // where that scan has ended
+	chunkFrom domain.Position // where the current forward read of the database has begun
+	scanned   []*record.Event // what the last scan of the archive has found, and Next has yet to return
+	scannedTo domain.Position // where that scan has ended
 }
 
 // ReadLog begins to read the log up to its current end.
@@ -136,11 +136,11 @@ func (r *LogReader) Complete() bool {
 }
 
 // Settled returns the upper bound of the reader's range of log positions, which Extend can raise.
-func (r *LogReader) Settled() eventstore.Position { return r.remaining.High }
+func (r *LogReader) Settled() domain.Position { return r.remaining.High }
 
 // Extend moves the end of the reader's range to a newer settled position, up to which no transaction can still add
 // events.
-func (r *LogReader) Extend(ctx context.Context, settled eventstore.Position) error {
+func (r *LogReader) Extend(ctx context.Context, settled domain.Position) error {
 	r.remaining.High = max(r.remaining.High, settled)
 	if r.filter.To > 0 {
 		r.remaining.High = min(r.remaining.High, r.filter.To)
@@ -178,7 +178,7 @@ func (r *LogReader) reportProgress(ctx context.Context) {
 
 // readMore reads the next events, first waiting for open transactions if necessary. The low argument is the position at
 // which the current call to Next began.
-func (r *LogReader) readMore(ctx context.Context, low eventstore.Position, visit func(*record.Event)) (err error) {
+func (r *LogReader) readMore(ctx context.Context, low domain.Position, visit func(*record.Event)) (err error) {
 	if r.remaining.Empty() && !r.Done() {
 		if err := r.awaitOpenTransactions(ctx); err != nil {
 			return err
@@ -288,7 +288,7 @@ func (r *LogReader) openIndexedWindow(p SearchRange) {
 
 // advanceTo notes that all positions up to last were read. In reverse order, these are the
 // positions down to last.
-func (r *LogReader) advanceTo(last eventstore.Position) {
+func (r *LogReader) advanceTo(last domain.Position) {
 	if r.filter.Backwards {
 		r.remaining.High = last - 1
 		r.scanWindow.High = last - 1
@@ -299,7 +299,7 @@ func (r *LogReader) advanceTo(last eventstore.Position) {
 }
 
 // lastRead returns the last position that was read.
-func (r *LogReader) lastRead() eventstore.Position {
+func (r *LogReader) lastRead() domain.Position {
 	if r.filter.Backwards {
 		return r.remaining.High + 1
 	}
@@ -312,7 +312,7 @@ func (r *LogReader) readMessageHistory(ctx context.Context, visit func(*record.E
 		err = r.onMessageSource(ctx, func(v *View) (err error) {
 			r.filterMessage, err = v.findCreation(ctx, r.filter.MessageID)
 			if err == nil && r.filterMessage == nil {
-				err = v.CheckRetained(ctx, eventstore.Position(r.filter.MessageID))
+				err = v.CheckRetained(ctx, domain.Position(r.filter.MessageID))
 			}
 			return err
 		})
@@ -407,7 +407,7 @@ func (r *LogReader) findRestoreEvent(ctx context.Context) error {
 	if f := &r.filter; !f.Follow || f.Backwards || (!f.isSelective() && f.MessageID == 0) {
 		return nil
 	}
-	var at eventstore.Position
+	var at domain.Position
 	if err := r.log.primary.Pool.QueryRow(ctx, findRestoreEventSQL, pgx.QueryExecModeCacheDescribe, r.remaining.Low).Scan(&at); err != nil || at == 0 {
 		return err
 	}
@@ -422,7 +422,7 @@ func (r *LogReader) findRestoreEvent(ctx context.Context) error {
 
 // emitRestoreEvent passes the pending database restore event, if any, to visit once, provided that it precedes the given
 // position.
-func (r *LogReader) emitRestoreEvent(next eventstore.Position, visit func(*record.Event)) {
+func (r *LogReader) emitRestoreEvent(next domain.Position, visit func(*record.Event)) {
 	if r.pendingRestoreEvent != nil && r.pendingRestoreEvent.Position < next {
 		visit(r.pendingRestoreEvent)
 		r.pendingRestoreEvent = nil

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 	"leat/eventstore/wire"
 	"leat/queries/internal/record"
@@ -20,7 +20,7 @@ func (r *LogReader) followsRetention() bool {
 
 // mustBeRetained returns the position that the database must still have for the next chunk to be complete, or nil. The
 // statement that reads the chunk checks this, because afterwards the caller already has the events beyond the hole.
-func (r *LogReader) mustBeRetained() *eventstore.Position {
+func (r *LogReader) mustBeRetained() *domain.Position {
 	switch {
 	case !r.followsRetention():
 		return nil
@@ -66,8 +66,8 @@ func (r *LogReader) nextIsArchived() bool {
 	return r.view.isArchived(r.remaining.Low)
 }
 
-var errArchiveErasing = &eventstore.Error{
-	Code: eventstore.Busy, Index: -1, RetryAfter: time.Second,
+var errArchiveErasing = &domain.Error{
+	Code: domain.Busy, Index: -1, RetryAfter: time.Second,
 	Message: "An erasure has yet to reach the archive; try again soon. If this lasts, the broker's status says why.",
 }
 
@@ -118,7 +118,7 @@ const archiveIsErasingSQL = `-- queries.archiveIsErasing
 select exists (select from leat.archive_erasures x, leat.archiver a where leat_core.erasure_is_due(x.due_at) and a.damaged = '{}')`
 
 // scanArchive returns the matching events of a bounded part of the archive, and the last position of that part.
-func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, last eventstore.Position, err error) {
+func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, last domain.Position, err error) {
 	var erasing bool // read before the manifest, which then has the erasures that have left the queue
 	if err := r.log.primary.Pool.QueryRow(ctx, archiveIsErasingSQL).Scan(&erasing); err != nil || erasing {
 		return nil, 0, cmp.Or[error](err, errArchiveErasing)
@@ -138,7 +138,7 @@ func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, la
 		}
 		return a.Files.Scan(low, high, f.Backwards, f.Since, f.Until, f.Kinds, *cmp.Or(f.RoutingKey, new("")), func(w *wire.Event) (bool, error) {
 			if e := record.FromWire(w); FilterMatches(f, e) {
-				if e.Payload != nil && a.IsErased(eventstore.MessageID(e.Position)) {
+				if e.Payload != nil && a.IsErased(domain.MessageID(e.Position)) {
 					return false, errArchiveErasing
 				}
 				if f.WithoutPayload {

@@ -6,14 +6,14 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/stmt"
 )
 
 // Recovery is an event that has returned dead letters to their queue.
 type Recovery struct {
 	Age    time.Duration
-	Ranges [][]eventstore.MessageID // pairs of a first ID, and the ID after the last
+	Ranges [][]domain.MessageID // pairs of a first ID, and the ID after the last
 }
 
 // The comparisons of rows make the planner choose the index events_batches.
@@ -55,6 +55,6 @@ where e.kind = 'message.recovered'`
 
 // Recoveries returns the last recovery of a message, or nothing. Dead letters are often recovered one by one, or key by key, so it adds
 // the recoveries among the queue's 1,000 events around that one.
-func Recoveries(ctx context.Context, db stmt.Batcher, queue eventstore.ChannelID, message eventstore.MessageID) ([]Recovery, error) {
+func Recoveries(ctx context.Context, db stmt.Batcher, queue domain.ChannelID, message domain.MessageID) ([]Recovery, error) {
 	return stmt.WithGenericPlan(ctx, db, pgx.RowToStructByPos[Recovery], recoveriesSQL, queue, message)
 }

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // defaultFindLookback is how far back Find scans by default.
@@ -21,7 +21,7 @@ select b.first_position, e.at from leat.log_begin b, leat_core.next_event(b.firs
 // slower to read.
 func (l *Log) SetDefaultSearchStart(ctx context.Context, f *EventsFilter, byKey bool) (since time.Time, err error) {
 	var (
-		first   eventstore.Position
+		first   domain.Position
 		firstAt time.Time
 	)
 	if byKey {
@@ -73,7 +73,7 @@ func (l *Log) PeriodToSearch(ctx context.Context, f EventsFilter, defaultStart t
 }
 
 // hasEventsBefore reports whether a search with an earlier start would cover more events.
-func (p *Period) hasEventsBefore(from eventstore.Position, since time.Time) bool {
+func (p *Period) hasEventsBefore(from domain.Position, since time.Time) bool {
 	if p.start.cuts(from, since) {
 		return p.oldest > 0 && p.oldest < p.Low
 	}

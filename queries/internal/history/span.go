@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/stmt"
 )
 
@@ -28,8 +29,8 @@ from leat.position_seq s`
 //
 // If open transactions can still add events, the range stops short of them, and the second result is where it will end
 // once they finish.
-func (db *Database) positionRangeFor(ctx context.Context, f *EventsFilter, after eventstore.Position) (found Range, to eventstore.Position, err error) {
-	var low, high, drawn, begin eventstore.Position
+func (db *Database) positionRangeFor(ctx context.Context, f *EventsFilter, after domain.Position) (found Range, to domain.Position, err error) {
+	var low, high, drawn, begin domain.Position
 	if err = db.Pool.QueryRow(ctx, logBoundsSQL).Scan(&drawn, &begin); err != nil {
 		return Range{}, 0, err
 	}
@@ -41,7 +42,7 @@ func (db *Database) positionRangeFor(ctx context.Context, f *EventsFilter, after
 		return Range{}, 0, err
 	}
 	if f.From > drawn+1 || after > drawn {
-		return Range{}, 0, eventstore.NewError(eventstore.PositionAhead, "The log has not reached this position: its last position is %d.", drawn)
+		return Range{}, 0, domain.NewError(domain.PositionAhead, "The log has not reached this position: its last position is %d.", drawn)
 	}
 	if f.Kept || f.MessageID != 0 { // ignore the log's start: retention keeps all of a message's history or none
 		begin = 1
@@ -49,7 +50,7 @@ func (db *Database) positionRangeFor(ctx context.Context, f *EventsFilter, after
 	if f.startsBeforeLog(begin, after) {
 		return Range{}, 0, eventsGoneError(begin)
 	}
-	low = max(f.From, eventstore.Position(f.MessageID), begin)
+	low = max(f.From, domain.Position(f.MessageID), begin)
 	to = drawn
 	if f.To > 0 {
 		to = min(to, f.To)
@@ -85,7 +86,7 @@ select leat_core.position_at($1, $2, $3)`
 
 // firstPositionSince returns the first position in [low, end) from which events may be at or after the given time. It returns
 // end if all events are older.
-func (db *Database) firstPositionSince(ctx context.Context, at time.Time, low, end eventstore.Position) (first eventstore.Position, err error) {
+func (db *Database) firstPositionSince(ctx context.Context, at time.Time, low, end domain.Position) (first domain.Position, err error) {
 	err = db.Pool.QueryRow(ctx, firstPositionSinceSQL, at, low, end).Scan(&first)
 	return first, err
 }
@@ -157,7 +158,7 @@ func (r *LogReader) nextWindow(ctx context.Context, all Range) (Range, error) {
 	if r.filter.matchesOnlyBatchEvents() {
 		args = append(args, stmt.Int32s(r.channels))
 	}
-	var end eventstore.Position
+	var end domain.Position
 	err := r.view.db.Pool.QueryRow(ctx, sql, args...).Scan(&end)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"math"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Range is a range of positions from low to high, both inclusive.
-type Range struct{ Low, High eventstore.Position }
+type Range struct{ Low, High domain.Position }
 
 // Empty reports whether the range has no position.
 func (r Range) Empty() bool { return r.Low > r.High }
@@ -26,27 +26,27 @@ func (r Range) ForResponse() Range {
 
 // Infinity is a sentinel log position, higher than any real one, for an event that has not happened, such as the
 // dead-lettering of a live message.
-const Infinity = eventstore.Position(math.MaxInt64)
+const Infinity = domain.Position(math.MaxInt64)
 
 // View is the history as one attempt at a query sees it, with a fixed boundary between the archive and the database.
 type View struct {
-	db           *Database           // nil for an archive alone
-	boundary     eventstore.Position // positions before it are read from the archive; 0 unless there are both places
-	archived     *Archive            // nil during a query's first attempt, which uses only the database
-	needsArchive bool                // the first attempt has asked for the archive
-	wantsArchive bool                // the attempt has left out what only the archive has; see optionalArchive
-	showsEvents  bool                // see ShowEvents
+	db           *Database       // nil for an archive alone
+	boundary     domain.Position // positions before it are read from the archive; 0 unless there are both places
+	archived     *Archive        // nil during a query's first attempt, which uses only the database
+	needsArchive bool            // the first attempt has asked for the archive
+	wantsArchive bool            // the attempt has left out what only the archive has; see optionalArchive
+	showsEvents  bool            // see ShowEvents
 
-	deadLettered map[eventstore.MessageID]bool // the results of wasDeadLettered
+	deadLettered map[domain.MessageID]bool // the results of wasDeadLettered
 }
 
 // isArchived reports whether a position is read from the archive.
-func (v *View) isArchived(p eventstore.Position) bool {
+func (v *View) isArchived(p domain.Position) bool {
 	return v.db == nil || v.boundary > 0 && p < v.boundary
 }
 
 // errNeedsArchive aborts the attempt to run a query on the database alone.
-var errNeedsArchive = eventstore.NewError(eventstore.EventsGone, "The events are in the archive.")
+var errNeedsArchive = domain.NewError(domain.EventsGone, "The events are in the archive.")
 
 // OpenArchive returns the archive. During a query's first attempt it fails, and the query is then run again with the archive.
 func (v *View) OpenArchive() (*Archive, error) {
@@ -69,11 +69,11 @@ func (v *View) ArchivedOrigins() Range { return Range{1, v.boundary - 1} }
 
 // ContextOf returns the positions in which to look for events that bear on a message, but may precede it. They include
 // the archive only if the query needs that anyway.
-func (v *View) ContextOf(id eventstore.MessageID) Range {
+func (v *View) ContextOf(id domain.MessageID) Range {
 	if v.archived != nil {
 		return Range{1, Infinity}
 	}
-	return Range{eventstore.Position(id), Infinity}
+	return Range{domain.Position(id), Infinity}
 }
 
 // Readers are a query's two ways to read a part of a range. The view chooses between them.
@@ -126,7 +126,7 @@ func (v *View) CausesLagReason(ctx context.Context) (string, error) {
 }
 
 // CheckRetained returns an error if the history has lost a position.
-func (v *View) CheckRetained(ctx context.Context, p eventstore.Position) error {
+func (v *View) CheckRetained(ctx context.Context, p domain.Position) error {
 	return v.ReadNewest(Range{p, p}, Readers{
 		InDatabase: func(db *Database, _ Range) error { return db.CheckRetained(ctx, p) },
 		InArchive:  func(a *Archive, _ Range) error { return a.checkRetained(p) },

@@ -6,6 +6,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/eventstore/wire"
 	"leat/queries/internal/history"
@@ -23,16 +24,16 @@ func archivedHorizon(a *history.Archive) (horizon, error) {
 type archivedEffectLog struct {
 	*history.Archive
 	history.Range
-	cutoff   eventstore.Position
+	cutoff   domain.Position
 	live     *liveEffectLog // source of the events after the archive's end; nil without a database
 	channels map[*archive.Channel]*channelIncarnation
 }
 
-func newArchivedEffectLog(a *history.Archive, r history.Range, judged eventstore.Position, rest *liveEffectLog) *archivedEffectLog {
+func newArchivedEffectLog(a *history.Archive, r history.Range, judged domain.Position, rest *liveEffectLog) *archivedEffectLog {
 	return &archivedEffectLog{a, r, judged, rest, map[*archive.Channel]*channelIncarnation{}}
 }
 
-func (a *archivedEffectLog) arrivals(_ context.Context, channels []string, r history.Range, _ bool, visit func(*record.Event)) (eventstore.Position, error) {
+func (a *archivedEffectLog) arrivals(_ context.Context, channels []string, r history.Range, _ bool, visit func(*record.Event)) (domain.Position, error) {
 	last := r.High
 	begun := false
 	err := a.Files.Arrivals(channels, r.Low, r.High, func(e *wire.Event) (bool, error) {
@@ -48,7 +49,7 @@ func (a *archivedEffectLog) arrivals(_ context.Context, channels []string, r his
 	return last, err
 }
 
-func (a *archivedEffectLog) arrivalsAt(_ context.Context, positions []eventstore.Position, _ bool, visit func(*record.Event)) error {
+func (a *archivedEffectLog) arrivalsAt(_ context.Context, positions []domain.Position, _ bool, visit func(*record.Event)) error {
 	for _, p := range positions {
 		e, err := a.Files.Event(p)
 		if err != nil {
@@ -61,11 +62,11 @@ func (a *archivedEffectLog) arrivalsAt(_ context.Context, positions []eventstore
 	return nil
 }
 
-func (a *archivedEffectLog) causalPairs(_ context.Context, ids []eventstore.MessageID, limit int) (claims []causalPair, err error) {
+func (a *archivedEffectLog) causalPairs(_ context.Context, ids []domain.MessageID, limit int) (claims []causalPair, err error) {
 	effects, err := a.Files.Effects(ids, a.High, limit)
 	for i := 0; err == nil && i < len(effects) && len(claims) < limit; i++ {
 		var e *wire.Event
-		if e, err = a.Files.Event(eventstore.Position(effects[i])); e == nil {
+		if e, err = a.Files.Event(domain.Position(effects[i])); e == nil {
 			continue
 		}
 		for _, cause := range record.ArrivalDataOf(&record.Event{Event: eventstore.Event{Data: e.Data}}).CausedBy {
@@ -78,13 +79,13 @@ func (a *archivedEffectLog) causalPairs(_ context.Context, ids []eventstore.Mess
 }
 
 func (a *archivedEffectLog) eachStateChange(_ context.Context, c *channelIncarnation, nodes []*effectNode, deliveries bool, visit func(*record.Event)) error {
-	ids := make([]eventstore.MessageID, len(nodes))
+	ids := make([]domain.MessageID, len(nodes))
 	for i, n := range nodes {
 		ids[i] = n.id
 	}
-	var last eventstore.Position // for deduplication: the archive returns an event once per message in it
-	return a.Files.Naming(ids, a.High, func(_ eventstore.MessageID, e *wire.Event) bool {
-		kind := eventstore.Kind(e.Kind)
+	var last domain.Position // for deduplication: the archive returns an event once per message in it
+	return a.Files.Naming(ids, a.High, func(_ domain.MessageID, e *wire.Event) bool {
+		kind := domain.Kind(e.Kind)
 		if e.Position != last && e.Channel == c.name && (stateByEventKind[kind] != "" || deliveries && kind == eventstore.MessageDelivered) {
 			visit(record.FromWire(e))
 		}

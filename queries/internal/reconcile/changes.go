@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
@@ -90,7 +91,7 @@ func (l *liveEffectLog) eachStateChange(ctx context.Context, c *channelIncarnati
 	for _, p := range l.partitionRanges {
 		var lows, highs []int64
 		for _, group := range near {
-			first, last := eventstore.Position(group[0].id), eventstore.Position(group[len(group)-1].id)
+			first, last := domain.Position(group[0].id), domain.Position(group[len(group)-1].id)
 			if r := (history.Range{Low: max(first, p.Low), High: min(last+lateEventDistance, p.High)}); !r.Empty() {
 				lows = append(lows, int64(r.Low))
 				highs = append(highs, int64(r.High))
@@ -113,11 +114,11 @@ func (l *liveEffectLog) eachStateChange(ctx context.Context, c *channelIncarnati
 func (l *liveEffectLog) eachLateStateChange(ctx context.Context, c *channelIncarnation, nodes []*effectNode, deliveries bool, visit func(*record.Event)) error {
 	first, last := nodes[0].id, nodes[len(nodes)-1].id
 	for _, p := range l.partitionRanges {
-		if p.High <= eventstore.Position(first)+lateEventDistance || p.channelsWithLateEvents != nil && !slices.Contains(p.channelsWithLateEvents, c.id) {
+		if p.High <= domain.Position(first)+lateEventDistance || p.channelsWithLateEvents != nil && !slices.Contains(p.channelsWithLateEvents, c.id) {
 			continue
 		}
 		open := slices.ContainsFunc(nodes, func(n *effectNode) bool {
-			return n.historyEnd >= p.Low && n.historyEnd > eventstore.Position(n.id)+lateEventDistance
+			return n.historyEnd >= p.Low && n.historyEnd > domain.Position(n.id)+lateEventDistance
 		})
 		if open || p.mayHaveRepublishes {
 			if err := l.eachChange(ctx, visit, lateStateChangesSQL, p.Low, p.High, c.id, deliveries, first, last, open); err != nil {
@@ -129,7 +130,7 @@ func (l *liveEffectLog) eachLateStateChange(ctx context.Context, c *channelIncar
 }
 
 // splitAtGaps splits messages, which are in order, wherever two are more than gap apart.
-func splitAtGaps(nodes []*effectNode, gap eventstore.MessageID) (groups [][]*effectNode) {
+func splitAtGaps(nodes []*effectNode, gap domain.MessageID) (groups [][]*effectNode) {
 	first := 0
 	for i := range nodes {
 		if i+1 == len(nodes) || nodes[i+1].id-nodes[i].id > gap {
@@ -147,7 +148,7 @@ func (l *liveEffectLog) eachChange(ctx context.Context, visit func(*record.Event
 		ids, ranges, lone stmt.ReusableIDArray
 	)
 	return l.forEachRow(ctx, []any{(*int64)(&e.Position), &kind, &ids, &ranges, &data, &lone}, func() {
-		e.Kind = eventstore.Kind(stmt.ReuseString(string(e.Kind), kind))
+		e.Kind = domain.Kind(stmt.ReuseString(string(e.Kind), kind))
 		e.MessageIDs = ids
 		e.MessageRanges = e.MessageRanges[:0]
 		e.Data = []byte(data)
@@ -158,7 +159,7 @@ func (l *liveEffectLog) eachChange(ctx context.Context, visit func(*record.Event
 			visit(&e)
 		}
 		for i, position := range lone {
-			e.Position = eventstore.Position(position)
+			e.Position = domain.Position(position)
 			e.MessageIDs = ids[i : i+1]
 			visit(&e)
 		}

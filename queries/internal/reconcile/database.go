@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
@@ -18,8 +19,8 @@ import (
 // planned for that range opens no other partitions.
 type partitionRange struct {
 	history.Range
-	channelsWithLateEvents []eventstore.ChannelID // the channels that have entries in events_late; nil: any
-	mayHaveRepublishes     bool                   // this range of the log may contain republish events
+	channelsWithLateEvents []domain.ChannelID // the channels that have entries in events_late; nil: any
+	mayHaveRepublishes     bool               // this range of the log may contain republish events
 }
 
 const partitionRangesSQL = `-- queries.partitionRanges
@@ -40,17 +41,17 @@ type liveEffectLog struct {
 	db     *history.Database
 	bounds Bounds
 	history.Range
-	cutoff           eventstore.Position
+	cutoff           domain.Position
 	partitionRanges  []partitionRange
 	causesGeneration int
-	causesIndexedTo  eventstore.Position                             // log position up to which leat.message_causes is complete
-	unindexedEffects map[eventstore.MessageID][]eventstore.MessageID // message ID to the messages it caused that are not yet in leat.message_causes
-	channels         map[eventstore.ChannelID]*channelIncarnation
+	causesIndexedTo  domain.Position                         // log position up to which leat.message_causes is complete
+	unindexedEffects map[domain.MessageID][]domain.MessageID // message ID to the messages it caused that are not yet in leat.message_causes
+	channels         map[domain.ChannelID]*channelIncarnation
 }
 
 // newLiveEffectLog reads the events that the log has of a range, even if some are missing.
-func newLiveEffectLog(ctx context.Context, db *history.Database, bounds Bounds, r history.Range, judged eventstore.Position) (l *liveEffectLog, err error) {
-	l = &liveEffectLog{db: db, bounds: bounds, Range: r, cutoff: judged, channels: map[eventstore.ChannelID]*channelIncarnation{}}
+func newLiveEffectLog(ctx context.Context, db *history.Database, bounds Bounds, r history.Range, judged domain.Position) (l *liveEffectLog, err error) {
+	l = &liveEffectLog{db: db, bounds: bounds, Range: r, cutoff: judged, channels: map[domain.ChannelID]*channelIncarnation{}}
 	if l.partitionRanges, err = partitionRanges(ctx, db, r); err != nil {
 		return nil, err
 	}
@@ -74,7 +75,7 @@ func (l *liveEffectLog) readUnindexedEffects(ctx context.Context, r history.Rang
 		}
 		return err
 	}
-	l.unindexedEffects = map[eventstore.MessageID][]eventstore.MessageID{}
+	l.unindexedEffects = map[domain.MessageID][]domain.MessageID{}
 	var (
 		effect int64
 		causes stmt.ReusableIDArray
@@ -85,7 +86,7 @@ func (l *liveEffectLog) readUnindexedEffects(ctx context.Context, r history.Rang
 		}
 		err := l.forEachRow(ctx, []any{&effect, &causes}, func() {
 			for _, id := range causes {
-				l.unindexedEffects[id] = append(l.unindexedEffects[id], eventstore.MessageID(effect))
+				l.unindexedEffects[id] = append(l.unindexedEffects[id], domain.MessageID(effect))
 			}
 		}, unindexedCausesSQL, max(p.Low, r.Low), p.High)
 		if err != nil {
@@ -96,7 +97,7 @@ func (l *liveEffectLog) readUnindexedEffects(ctx context.Context, r history.Rang
 }
 
 func causesIndexChangedError() error {
-	e := eventstore.NewError(eventstore.Busy, "The projection causes has been rebuilt, or is too far behind; try again soon.")
+	e := domain.NewError(domain.Busy, "The projection causes has been rebuilt, or is too far behind; try again soon.")
 	e.RetryAfter = time.Second
 	return e
 }
@@ -155,7 +156,7 @@ order by e.position`
 const nextEventPositionSQL = `-- queries.nextEvent
 select coalesce((select e.position from leat_core.next_event($1::bigint) e), $2)`
 
-func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r history.Range, content bool, visit func(*record.Event)) (eventstore.Position, error) {
+func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r history.Range, content bool, visit func(*record.Event)) (domain.Position, error) {
 	if r.High-r.Low >= reconcileWindowSize { // jump to the next event: starting a new log partition skips millions of positions
 		if err := l.db.Pool.QueryRow(ctx, nextEventPositionSQL, r.Low, r.High).Scan(&r.Low); err != nil {
 			return 0, err
@@ -166,7 +167,7 @@ func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r histo
 		return r.High, nil
 	}
 	var all []int32
-	names := map[eventstore.ChannelID]string{}
+	names := map[domain.ChannelID]string{}
 	for _, name := range channels {
 		ids, err := stmt.Collect(ctx, l.db.Pool, pgx.RowTo[int32], history.ChannelIDsSQL, name)
 		if err != nil {
@@ -174,7 +175,7 @@ func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r histo
 		}
 		for _, id := range ids {
 			all = append(all, id)
-			names[eventstore.ChannelID(id)] = name
+			names[domain.ChannelID(id)] = name
 		}
 	}
 	return r.High, l.eachArrival(ctx, func(e *record.Event) {
@@ -183,7 +184,7 @@ func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r histo
 	}, arrivalsSQL, r.Low, r.High, all, content)
 }
 
-func (l *liveEffectLog) arrivalsAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*record.Event)) (err error) {
+func (l *liveEffectLog) arrivalsAt(ctx context.Context, positions []domain.Position, content bool, visit func(*record.Event)) (err error) {
 	parts := l.partitionRanges
 	if positions[0] < l.Low { // origins of copies may precede the range
 		if parts, err = partitionRanges(ctx, l.db, history.Range{Low: positions[0], High: positions[len(positions)-1]}); err != nil {
@@ -222,7 +223,7 @@ func (l *liveEffectLog) eachArrival(ctx context.Context, visit func(*record.Even
 		e.Offset = nil
 		e.RoutingKey = nil
 		if offset.Valid {
-			e.Offset = (*eventstore.Offset)(&offset.Int64)
+			e.Offset = (*domain.Offset)(&offset.Int64)
 		}
 		if key != nil {
 			e.RoutingKey = new(string(key))
@@ -259,7 +260,7 @@ const lookupCostInEntries = 8
 // indexedCausalPairs finds the messages caused by the given ones in leat.message_causes, and returns them as cause-effect
 // pairs. If the IDs are close together, it first tries a range scan, which beats individual lookups unless most rows in
 // the range belong to other messages.
-func (l *liveEffectLog) indexedCausalPairs(ctx context.Context, ids []eventstore.MessageID, limit int) (claims []causalPair, err error) {
+func (l *liveEffectLog) indexedCausalPairs(ctx context.Context, ids []domain.MessageID, limit int) (claims []causalPair, err error) {
 	var causes, effects stmt.ReusableIDArray
 	read := func(sql string, args ...any) error {
 		_, err := stmt.WithGenericPlan(ctx, l.db.Pool, func(row pgx.CollectableRow) (none struct{}, err error) {
@@ -286,7 +287,7 @@ func (l *liveEffectLog) indexedCausalPairs(ctx context.Context, ids []eventstore
 	return claims, err
 }
 
-func (l *liveEffectLog) causalPairs(ctx context.Context, ids []eventstore.MessageID, limit int) ([]causalPair, error) {
+func (l *liveEffectLog) causalPairs(ctx context.Context, ids []domain.MessageID, limit int) ([]causalPair, error) {
 	claims, err := l.indexedCausalPairs(ctx, ids, limit)
 	for _, id := range ids {
 		recent := l.unindexedEffects[id]

@@ -5,7 +5,7 @@ import (
 	"math"
 	"slices"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/stmt"
 )
@@ -27,7 +27,7 @@ func CountEffects(db *history.Database, bounds Bounds) *EffectCounts {
 }
 
 // Add counts the effects of more messages, as far as they existed at the first call. It sorts ids.
-func (c *EffectCounts) Add(ctx context.Context, ids []eventstore.MessageID) (err error) {
+func (c *EffectCounts) Add(ctx context.Context, ids []domain.MessageID) (err error) {
 	if len(ids) == 0 {
 		return nil
 	}
@@ -73,7 +73,7 @@ where e.position = any ((select $3::bigint[])::bigint[])
   and not e.data ? 'corrects'
 group by e.channel_id`
 
-func (c *EffectCounts) add(ctx context.Context, ids []eventstore.MessageID) error {
+func (c *EffectCounts) add(ctx context.Context, ids []domain.MessageID) error {
 	claims, err := c.effectLog.causalPairs(ctx, ids, math.MaxInt32)
 	if err != nil || len(claims) == 0 {
 		return err
@@ -84,10 +84,10 @@ func (c *EffectCounts) add(ctx context.Context, ids []eventstore.MessageID) erro
 	}
 	slices.Sort(effects)
 	var (
-		id eventstore.ChannelID
+		id domain.ChannelID
 		n  int64
 	)
-	counts := map[eventstore.ChannelID]int64{}
+	counts := map[domain.ChannelID]int64{}
 	for _, p := range c.effectLog.partitionRanges {
 		first, _ := slices.BinarySearch(effects, int64(p.Low))
 		end, _ := slices.BinarySearch(effects, int64(p.High+1))

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 )
 
@@ -17,10 +17,10 @@ import (
 // events, up to Seen. So a message that caused another between the two positions counts as still in progress, even if
 // its ack precedes Judged.
 type horizon struct {
-	Judged eventstore.Position `json:"j"`
-	Seen   eventstore.Position `json:"s"`
-	Now    int64               `json:"n"` // time of the cutoff position, Judged, in Unix microseconds
-	Behind string              `json:"b,omitempty"`
+	Judged domain.Position `json:"j"`
+	Seen   domain.Position `json:"s"`
+	Now    int64           `json:"n"` // time of the cutoff position, Judged, in Unix microseconds
+	Behind string          `json:"b,omitempty"`
 }
 
 const timeAtSQL = `-- queries.timeAt
@@ -33,7 +33,7 @@ func liveHorizon(ctx context.Context, db *history.Database, bounds Bounds) (h ho
 	if err != nil {
 		return h, err
 	}
-	if _, err = db.Store.Settle(ctx, drawn, time.Time{}, min(db.OpenTxTimeout, time.Second)); errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
+	if _, err = db.Store.Settle(ctx, drawn, time.Time{}, min(db.OpenTxTimeout, time.Second)); errors.Is(err, &domain.Error{Code: domain.Busy}) {
 		h.Behind = history.LagReasonTransaction
 	} else if err != nil {
 		return h, err
@@ -58,7 +58,7 @@ func liveHorizon(ctx context.Context, db *history.Database, bounds Bounds) (h ho
 
 // clampToCausesIndex moves a reconciliation's cutoff back if the "causes" projection lags too far behind it.
 func clampToCausesIndex(ctx context.Context, db *history.Database, bounds Bounds, h *horizon) error {
-	var indexed eventstore.Position
+	var indexed domain.Position
 	if err := db.Pool.QueryRow(ctx, history.CausesCheckpointSQL).Scan(nil, &indexed); err != nil {
 		return err
 	}
@@ -81,15 +81,15 @@ from (select e.position from leat.events e where e.position between $1 and $2 or
 
 // endOfFirstNEvents returns the upper bound that limits a range of log positions to its first n events. If the range has at
 // most n events, that is its own end.
-func endOfFirstNEvents(ctx context.Context, db *history.Database, r history.Range, n int) (eventstore.Position, error) {
-	if r.High-r.Low < eventstore.Position(n) {
+func endOfFirstNEvents(ctx context.Context, db *history.Database, r history.Range, n int) (domain.Position, error) {
+	if r.High-r.Low < domain.Position(n) {
 		return r.High, nil
 	}
 	parts, err := partitionRanges(ctx, db, r)
 	for i := 0; err == nil && i < len(parts); i++ {
 		var (
 			found int
-			last  eventstore.Position
+			last  domain.Position
 		)
 		err = db.Pool.QueryRow(ctx, endOfFirstNEventsSQL, pgx.QueryExecModeCacheDescribe, parts[i].Low, parts[i].High, n+1).Scan(&found, &last)
 		if n -= found; n < 0 {

@@ -13,7 +13,7 @@ import (
 	"slices"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/matching"
 	"leat/eventstore/spec"
 	"leat/queries/internal/history"
@@ -33,14 +33,14 @@ const (
 
 // Filter selects the messages to check, and says what is expected of them.
 type Filter struct {
-	Source, Target string              // channel names, which also match deleted channels of the same name
-	From, To       eventstore.Position // inclusive range of log positions at which the messages entered Source
-	Since, Until   time.Time           // when the messages entered Source: Since inclusive, Until exclusive
-	Match          *spec.Match         // selects among the messages of Source; nil selects all
-	Within         *time.Duration      // time allowed for a message to cause one in Target; nil: no deadline
-	AtLeastOne     bool                // do not report messages with more than one effect
-	Via            []string            // the intermediate channels to follow between Source and Target; nil follows all
-	Cursor         string              // Next of the previous page
+	Source, Target string          // channel names, which also match deleted channels of the same name
+	From, To       domain.Position // inclusive range of log positions at which the messages entered Source
+	Since, Until   time.Time       // when the messages entered Source: Since inclusive, Until exclusive
+	Match          *spec.Match     // selects among the messages of Source; nil selects all
+	Within         *time.Duration  // time allowed for a message to cause one in Target; nil: no deadline
+	AtLeastOne     bool            // do not report messages with more than one effect
+	Via            []string        // the intermediate channels to follow between Source and Target; nil follows all
+	Cursor         string          // Next of the previous page
 	// MayRead reports whether the result may reveal a channel. Hidden channels are still followed. nil allows all.
 	MayRead func(channel string) bool
 }
@@ -53,21 +53,21 @@ type Reconciliation struct {
 	Missing, Repeated, Late []ReconciledMessage // in the order in which the messages came
 	Apart                   []ReconciledApart   // counts of messages exempt from the check, sorted by reason and channel
 
-	From, To eventstore.Position // the range of positions that all pages together cover
-	Reached  eventstore.Position // the pages so far cover the period up to here
-	Dropped  bool                // the period would begin earlier, but retention has dropped those events
-	AsOf     history.Moment      // later events are ignored
-	Behind   string              // what keeps AsOf from the end of the log: "transaction", "projection" or ""
-	Next     string              // cursor of the next page; "" on the last one
+	From, To domain.Position // the range of positions that all pages together cover
+	Reached  domain.Position // the pages so far cover the period up to here
+	Dropped  bool            // the period would begin earlier, but retention has dropped those events
+	AsOf     history.Moment  // later events are ignored
+	Behind   string          // what keeps AsOf from the end of the log: "transaction", "projection" or ""
+	Next     string          // cursor of the next page; "" on the last one
 }
 
 // ReconciledMessage is a source message that did not cause exactly one message in the target channel in time.
 type ReconciledMessage struct {
-	ID      eventstore.MessageID
+	ID      domain.MessageID
 	At      time.Time
 	State   record.State
-	Effects []eventstore.MessageID // the first 10 messages that it caused in the target channel
-	Took    time.Duration          // time until it caused its first message in the target channel
+	Effects []domain.MessageID // the first 10 messages that it caused in the target channel
+	Took    time.Duration      // time until it caused its first message in the target channel
 }
 
 // ReconciledApart counts the messages that are exempt from the check, grouped by the reason and by the channel where
@@ -307,11 +307,11 @@ func reconciledMessageOf(m *arrival, n *effectNode) ReconciledMessage {
 // reconcileCursor holds the range and cutoff that a reconciliation's first page chose, and where the next page starts.
 type reconcileCursor struct {
 	horizon
-	From    eventstore.Position  `json:"f"`
-	To      eventstore.Position  `json:"t"`
-	Dropped bool                 `json:"d,omitempty"`
-	Next    eventstore.Position  `json:"p"`
-	After   eventstore.MessageID `json:"a,omitempty"` // within the event at Next, the last message already checked
+	From    domain.Position  `json:"f"`
+	To      domain.Position  `json:"t"`
+	Dropped bool             `json:"d,omitempty"`
+	Next    domain.Position  `json:"p"`
+	After   domain.MessageID `json:"a,omitempty"` // within the event at Next, the last message already checked
 }
 
 func (c *reconcileCursor) setRange(r history.Range) {
@@ -335,7 +335,7 @@ func parseReconcileCursor(s string) (c reconcileCursor, err error) {
 	}
 	text, err := base64.RawURLEncoding.DecodeString(s)
 	if err != nil || json.Unmarshal(text, &c) != nil || c.String() != s ||
-		!slices.IsSorted([]eventstore.Position{1, c.From, c.Next, c.To, c.Judged, c.Seen, maxCursorPosition}) ||
+		!slices.IsSorted([]domain.Position{1, c.From, c.Next, c.To, c.Judged, c.Seen, maxCursorPosition}) ||
 		!slices.Contains([]string{"", history.LagReasonTransaction, history.LagReasonProjection}, c.Behind) {
 		return c, request.InvalidField("cursor", "must be the nextCursor of an earlier page")
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 )
@@ -24,26 +25,26 @@ const lateEventDistance = 16384
 // effectNode is a message in a reconciliation's graph: one in the source channel, or a descendant on the way to the
 // target channel. Once effectWalk.propagateResults has run, the last six fields include the results of its descendants.
 type effectNode struct {
-	id, origin         eventstore.MessageID
+	id, origin         domain.MessageID
 	channel            *channelIncarnation
 	copyOf             *effectNode // the message that it copies or corrects, if the walk has it
 	state              record.State
-	statePosition      eventstore.Position // the event that has set the state
-	historyEnd         eventstore.Position // after this position, the message can have no events except republishes
-	evicted            bool                // a full queue has evicted it
-	deadLettered       bool                // it left its queue as a dead letter, without a user's action
-	recoveredByUser    bool                // a user has redriven or corrected it, or has returned its copy
-	returned           bool                // a user has returned it from an error queue
-	moved              bool                // that return went to a queue that the user has named
-	onlyForReturn      bool                // it is a copy in an error queue that is not on the way, and is followed only in case it is returned
-	activeAfterCutoff  bool                // the message was copied, or caused another, after the reconciliation's cutoff
-	withdrawn          bool                // it expired, or a user cancelled or purged it
-	delivered          bool                // a consumer got it; read only for withdrawn messages in the target channel
-	copiedByRecall     bool                // a recall has copied it into its own channel
-	isRerun            bool                // it is a copy that counts as a new run
-	isChecked          bool                // it is one of the messages that the reconciliation checks; set only for copies
-	isUpstream         bool                // it is an ancestor of a checked message, or a copy of one, that has not reached the source channel
-	cameFromDeadLetter bool                // it is a copy or a correction of a dead letter
+	statePosition      domain.Position // the event that has set the state
+	historyEnd         domain.Position // after this position, the message can have no events except republishes
+	evicted            bool            // a full queue has evicted it
+	deadLettered       bool            // it left its queue as a dead letter, without a user's action
+	recoveredByUser    bool            // a user has redriven or corrected it, or has returned its copy
+	returned           bool            // a user has returned it from an error queue
+	moved              bool            // that return went to a queue that the user has named
+	onlyForReturn      bool            // it is a copy in an error queue that is not on the way, and is followed only in case it is returned
+	activeAfterCutoff  bool            // the message was copied, or caused another, after the reconciliation's cutoff
+	withdrawn          bool            // it expired, or a user cancelled or purged it
+	delivered          bool            // a consumer got it; read only for withdrawn messages in the target channel
+	copiedByRecall     bool            // a recall has copied it into its own channel
+	isRerun            bool            // it is a copy that counts as a new run
+	isChecked          bool            // it is one of the messages that the reconciliation checks; set only for copies
+	isUpstream         bool            // it is an ancestor of a checked message, or a copy of one, that has not reached the source channel
+	cameFromDeadLetter bool            // it is a copy or a correction of a dead letter
 	hasDedupID         bool
 	supersededByRecall bool // a recall has run it again, so its own outcome and effects do not count
 
@@ -57,7 +58,7 @@ type effectNode struct {
 
 // targetEffect identifies a message in the target channel that a source message caused, directly or indirectly.
 type targetEffect struct {
-	id                     eventstore.MessageID
+	id                     domain.MessageID
 	atMicros               int64 // Unix microseconds
 	withdrawnAfterDelivery bool  // it was withdrawn after a delivery
 }
@@ -76,18 +77,18 @@ func effectNodeOf(m *arrival, c *channelIncarnation) effectNode {
 // stateChange summarizes an event that affects existing messages of a channel, such as an ack, a purge or the creation of
 // copies.
 type stateChange struct {
-	position      eventstore.Position
-	kind          eventstore.Kind
-	reason        string                // why the event's messages were purged or copied
-	isReturn      bool                  // it has returned its messages from an error queue
-	isMove        bool                  // to a named queue
-	copyPositions []eventstore.Position // positions of the events that created the messages' copies or correction
+	position      domain.Position
+	kind          domain.Kind
+	reason        string            // why the event's messages were purged or copied
+	isReturn      bool              // it has returned its messages from an error queue
+	isMove        bool              // to a named queue
+	copyPositions []domain.Position // positions of the events that created the messages' copies or correction
 }
 
 // stateByEventKind maps event kinds to the resulting message state. message.routed does not change the state of a message
 // in a queue.
 // kinds: leaves + message.dead_lettered + message.recovered + message.routed
-var stateByEventKind = map[eventstore.Kind]record.State{
+var stateByEventKind = map[domain.Kind]record.State{
 	eventstore.MessageAcked: record.Acked, eventstore.MessageDiscarded: record.Discarded, eventstore.MessagePurged: record.Purged,
 	eventstore.MessageExpired: record.Expired, eventstore.MessageDeadLettered: record.Dead, eventstore.MessageRecovered: stateWaiting,
 	eventstore.MessageRedriven: record.Redriven, eventstore.MessageRouted: record.Routed,
@@ -104,7 +105,7 @@ func stateChangeOf(e *record.Event) stateChange {
 		c.isReturn, c.isMove = record.ReturnMarks(e.Data)
 		if id := record.CorrectionIDOf(e.Data); id != 0 {
 			c.reason = record.CauseCorrection
-			c.copyPositions = []eventstore.Position{eventstore.Position(id)}
+			c.copyPositions = []domain.Position{domain.Position(id)}
 		}
 	case eventstore.MessagePurged:
 		var d struct {
@@ -118,8 +119,8 @@ func stateChangeOf(e *record.Event) stateChange {
 }
 
 // apply updates the message's state from an event. The result does not depend on the order of the calls.
-func (n *effectNode) apply(c *stateChange, judged eventstore.Position) {
-	n.activeAfterCutoff = n.activeAfterCutoff || slices.ContainsFunc(c.copyPositions, func(p eventstore.Position) bool { return p > judged })
+func (n *effectNode) apply(c *stateChange, judged domain.Position) {
+	n.activeAfterCutoff = n.activeAfterCutoff || slices.ContainsFunc(c.copyPositions, func(p domain.Position) bool { return p > judged })
 	if c.position > judged {
 		return
 	}

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"slices"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 )
 
@@ -16,20 +16,20 @@ import (
 // runsKey identifies the runs of one message in one channel.
 type runsKey struct {
 	channel  *channelIncarnation
-	firstRun eventstore.MessageID
+	firstRun domain.MessageID
 }
 
 // messageRuns describes a message that a recall has run again.
 type messageRuns struct {
-	last      eventstore.MessageID // the latest copy that a recall has made
-	isChecked bool                 // that copy is one of the messages that the reconciliation checks
-	earlier   effectNode           // the results of earlier runs that count for the last one too
+	last      domain.MessageID // the latest copy that a recall has made
+	isChecked bool             // that copy is one of the messages that the reconciliation checks
+	earlier   effectNode       // the results of earlier runs that count for the last one too
 }
 
 func (n *effectNode) runsKey() runsKey { return runsKey{n.channel, n.firstRun()} }
 
 // firstRun is valid once the walk has found all copies.
-func (n *effectNode) firstRun() eventstore.MessageID {
+func (n *effectNode) firstRun() domain.MessageID {
 	if n.copyOf == nil {
 		return n.origin
 	}
@@ -95,21 +95,21 @@ func (w *effectWalk) mergeIntoSuperseded(run, child *effectNode, isCausal bool) 
 
 // readAncestors returns the oldest ancestor of each message that may have other runs. A walk that begins there finds them.
 func (r *reconciler) readAncestors(ctx context.Context, batch []arrival) (oldest []arrival, err error) {
-	var roots []eventstore.Position
+	var roots []domain.Position
 	for i := range batch {
 		if m := &batch[i]; m.recallPosition != 0 || m.parent != 0 && m.parent != m.origin {
-			roots = append(roots, eventstore.Position(cmp.Or(m.correctedOrigin, m.origin)))
+			roots = append(roots, domain.Position(cmp.Or(m.correctedOrigin, m.origin)))
 		}
 	}
 	for len(roots) > 0 && err == nil {
 		if err := r.readFrom(ctx, slices.Min(roots)); err != nil {
 			return nil, err
 		}
-		var corrected []eventstore.Position
+		var corrected []domain.Position
 		err = r.eachArrivalAt(ctx, roots, false, func(e *record.Event) {
 			eachArrival(e, func(m arrival, _ string) {
 				if m.correctedOrigin != 0 {
-					corrected = append(corrected, eventstore.Position(m.correctedOrigin))
+					corrected = append(corrected, domain.Position(m.correctedOrigin))
 				} else {
 					oldest = append(oldest, m)
 				}
@@ -118,7 +118,7 @@ func (r *reconciler) readAncestors(ctx context.Context, batch []arrival) (oldest
 		roots = corrected
 	}
 	for _, m := range batch { // if the origin has left the log, later copies of the parent can still be found
-		if m.recallPosition != 0 && eventstore.Position(m.origin) < r.tiers[0].Low {
+		if m.recallPosition != 0 && domain.Position(m.origin) < r.tiers[0].Low {
 			m.id = m.parent
 			oldest = append(oldest, m)
 		}
@@ -127,10 +127,10 @@ func (r *reconciler) readAncestors(ctx context.Context, batch []arrival) (oldest
 }
 
 // ReadFrom replaces the tiers with ones that reach back to a position, or as far towards it as the log is complete.
-func (r *reconciler) readFrom(ctx context.Context, low eventstore.Position) error {
+func (r *reconciler) readFrom(ctx context.Context, low domain.Position) error {
 	for low < r.tiers[0].Low {
 		tiers, err := r.storageTiers(ctx, low)
-		if gone, ok := errors.AsType[*eventstore.Error](err); ok && gone.Code == eventstore.EventsGone && gone.First > low {
+		if gone, ok := errors.AsType[*domain.Error](err); ok && gone.Code == domain.EventsGone && gone.First > low {
 			low = gone.First
 		} else if err != nil {
 			return err

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 )
@@ -19,11 +20,11 @@ type effectLog interface {
 	// arrivals visits, in order, the events that publish or copy messages to the named channels. It reads only a
 	// bounded prefix of the range, and returns the last position covered. If content is set, the events include routing
 	// keys and headers.
-	arrivals(ctx context.Context, channels []string, r history.Range, content bool, visit func(*record.Event)) (last eventstore.Position, err error)
+	arrivals(ctx context.Context, channels []string, r history.Range, content bool, visit func(*record.Event)) (last domain.Position, err error)
 	// arrivalsAt visits the publish and copy events at the given sorted positions.
-	arrivalsAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*record.Event)) error
+	arrivalsAt(ctx context.Context, positions []domain.Position, content bool, visit func(*record.Event)) error
 	// causalPairs returns up to limit cause-effect pairs whose cause is one of the sorted ids.
-	causalPairs(ctx context.Context, ids []eventstore.MessageID, limit int) ([]causalPair, error)
+	causalPairs(ctx context.Context, ids []domain.MessageID, limit int) ([]causalPair, error)
 	// eachStateChange visits the events that remove, dead-letter, recover or copy the given messages of a channel, which must
 	// be sorted by ID. Events may come in any order, and twice. Those after a message's final event may be omitted,
 	// except republishes. With deliveries, it also visits those.
@@ -41,25 +42,25 @@ type storageTier struct {
 }
 
 // causalPair says that a published message names another as its cause.
-type causalPair struct{ cause, effect eventstore.MessageID }
+type causalPair struct{ cause, effect domain.MessageID }
 
 // channelIncarnation is a channel from its declaration to its deletion.
 type channelIncarnation struct {
-	id                  eventstore.ChannelID // 0 if the channel exists only in an archive
+	id                  domain.ChannelID // 0 if the channel exists only in an archive
 	name                string
 	isExchange, deleted bool
 }
 
 // arrival is a message as it came to its channel.
 type arrival struct {
-	id, parent        eventstore.MessageID // parent is the message that it copies or corrects, or 0
-	origin            eventstore.MessageID
-	correctedOrigin   eventstore.MessageID // the origin of the dead letter that it corrects, or 0
-	recallPosition    eventstore.Position  // the recall that made this copy, or 0
-	position          eventstore.Position
+	id, parent        domain.MessageID // parent is the message that it copies or corrects, or 0
+	origin            domain.MessageID
+	correctedOrigin   domain.MessageID // the origin of the dead letter that it corrects, or 0
+	recallPosition    domain.Position  // the recall that made this copy, or 0
+	position          domain.Position
 	atMicros          int64  // Unix microseconds
 	channelName       string // archives identify channels by name
-	channelID         eventstore.ChannelID
+	channelID         domain.ChannelID
 	inStream          bool
 	hasDedupID        bool
 	filterUndecidable bool // the filter cannot be evaluated: the original's headers are no longer in the log
@@ -69,8 +70,8 @@ type arrival struct {
 func eachArrival(e *record.Event, visit func(m arrival, key string)) {
 	m := arrival{position: e.Position, atMicros: e.At.UnixMicro(), channelName: e.Channel, channelID: e.ChannelID, inStream: e.Offset != nil}
 	if e.Kind == eventstore.MessagePublished && len(e.Data) == 0 && e.RoutingKey == nil { // allocation-free fast path for most events
-		m.id = eventstore.MessageID(e.Position)
-		m.origin = eventstore.MessageID(e.Position)
+		m.id = domain.MessageID(e.Position)
+		m.origin = domain.MessageID(e.Position)
 		visit(m, "")
 		return
 	}
@@ -95,7 +96,7 @@ func appendDoubling[T any](list []T, item T) []T {
 }
 
 // storageTiers returns a reader for each part of the history from a position on, in order. It fails if events are missing.
-func (r *reconciler) storageTiers(ctx context.Context, low eventstore.Position) (tiers []storageTier, err error) {
+func (r *reconciler) storageTiers(ctx context.Context, low domain.Position) (tiers []storageTier, err error) {
 	all := history.Range{Low: low, High: r.cursor.Seen}
 	if err := r.view.CheckComplete(ctx, all); err != nil {
 		return nil, err
@@ -117,7 +118,7 @@ func (r *reconciler) storageTiers(ctx context.Context, low eventstore.Position) 
 
 // tierAt returns the storage tier (archive or live log) that covers a position. Positions outside all ranges go to the
 // first or last tier.
-func (r *reconciler) tierAt(p eventstore.Position) storageTier {
+func (r *reconciler) tierAt(p domain.Position) storageTier {
 	if p <= r.tiers[0].High {
 		return r.tiers[0]
 	}
@@ -125,7 +126,7 @@ func (r *reconciler) tierAt(p eventstore.Position) storageTier {
 }
 
 // eachArrivalAt visits the publish and copy events at the given log positions, each once.
-func (r *reconciler) eachArrivalAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*record.Event)) error {
+func (r *reconciler) eachArrivalAt(ctx context.Context, positions []domain.Position, content bool, visit func(*record.Event)) error {
 	slices.Sort(positions)
 	for positions = slices.Compact(positions); len(positions) > 0; {
 		t := r.tierAt(positions[0])
@@ -145,7 +146,7 @@ func (r *reconciler) eachArrivalAt(ctx context.Context, positions []eventstore.P
 //
 // The messages that they caused in the target channel usually follow closely in the log, so the same scan caches the
 // target's messages to avoid individual lookups. It skips this if a filter would make most of them irrelevant.
-func (r *reconciler) readSourceMessages(ctx context.Context) (messages []arrival, last eventstore.Position, err error) {
+func (r *reconciler) readSourceMessages(ctx context.Context) (messages []arrival, last domain.Position, err error) {
 	c := &r.cursor
 	last = c.Next - 1
 	for n := 0; n < maxWindowsPerPage && last < c.To && len(messages) < maxReconciledPerPage; n++ {
@@ -153,7 +154,7 @@ func (r *reconciler) readSourceMessages(ctx context.Context) (messages []arrival
 		if r.messageFilter == nil && len(r.targetArrivals) < 2*maxReconciledPerPage {
 			channels = append(channels, r.Target)
 		}
-		copies := map[eventstore.Position][]copyAwaitingFilter{} // keyed by the position of their origin
+		copies := map[domain.Position][]copyAwaitingFilter{} // keyed by the position of their origin
 		t := r.tierAt(last + 1)
 		last, err = t.arrivals(ctx, channels, history.Range{Low: last + 1, High: min(t.High, c.To)}, r.messageFilter != nil, func(e *record.Event) {
 			switch {
@@ -194,13 +195,13 @@ func appendUnlessCorrection(list []arrival, e *record.Event) []arrival {
 
 // appendMatching appends an event's messages that match the filter. Filtering a routed copy needs its original's headers,
 // so if there is a filter, copies are collected in the map for appendMatchingCopies to evaluate later.
-func (r *reconciler) appendMatching(e *record.Event, messages []arrival, copies map[eventstore.Position][]copyAwaitingFilter) []arrival {
+func (r *reconciler) appendMatching(e *record.Event, messages []arrival, copies map[domain.Position][]copyAwaitingFilter) []arrival {
 	var own []byte // the headers that the copies of this event add
 	if e.Kind == eventstore.MessageCopied {
 		own = slices.Clone(e.Headers)
 	}
 	eachArrival(e, func(m arrival, key string) {
-		switch origin := eventstore.Position(m.origin); {
+		switch origin := domain.Position(m.origin); {
 		case e.Position == r.cursor.Next && m.id <= r.cursor.After:
 		case r.messageFilter != nil && e.Kind == eventstore.MessageCopied:
 			copies[origin] = append(copies[origin], copyAwaitingFilter{m, key, own})
@@ -219,7 +220,7 @@ type copyAwaitingFilter struct {
 }
 
 // appendMatchingCopies appends the copies that the filter selects.
-func (r *reconciler) appendMatchingCopies(ctx context.Context, messages []arrival, copies map[eventstore.Position][]copyAwaitingFilter) ([]arrival, error) {
+func (r *reconciler) appendMatchingCopies(ctx context.Context, messages []arrival, copies map[domain.Position][]copyAwaitingFilter) ([]arrival, error) {
 	err := r.eachArrivalAt(ctx, slices.Collect(maps.Keys(copies)), true, func(origin *record.Event) {
 		for _, c := range copies[origin.Position] {
 			headers := origin.Headers

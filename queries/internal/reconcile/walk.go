@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 )
 
@@ -20,14 +21,14 @@ const (
 // caused), one generation at a time. It stops at messages in the target channel.
 type effectWalk struct {
 	*reconciler
-	sources          []effectNode                         // the batch's source messages, in order
-	nodes            map[eventstore.MessageID]*effectNode // all visited messages, except those in the target channel
+	sources          []effectNode                     // the batch's source messages, in order
+	nodes            map[domain.MessageID]*effectNode // all visited messages, except those in the target channel
 	edges            []effectEdge
 	targetEdges      []targetEdge
 	runs             map[runsKey]*messageRuns
-	deadLetterCopies map[eventstore.Position]bool // the events that have copied or corrected dead letters
-	nextGeneration   []*effectNode                // the messages to visit at the next depth
-	truncated        bool                         // the traversal hit its size limit and omitted descendants
+	deadLetterCopies map[domain.Position]bool // the events that have copied or corrected dead letters
+	nextGeneration   []*effectNode            // the messages to visit at the next depth
+	truncated        bool                     // the traversal hit its size limit and omitted descendants
 }
 
 type effectEdge struct {
@@ -48,7 +49,7 @@ func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 	if err != nil {
 		return err
 	}
-	w.nodes = make(map[eventstore.MessageID]*effectNode, len(batch))
+	w.nodes = make(map[domain.MessageID]*effectNode, len(batch))
 	w.sources = make([]effectNode, len(batch))
 	w.nextGeneration = make([]*effectNode, 0, len(batch))
 	for i := range batch {
@@ -60,7 +61,7 @@ func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 		w.add(&w.sources[i])
 	}
 	w.runs = map[runsKey]*messageRuns{}
-	w.deadLetterCopies = map[eventstore.Position]bool{}
+	w.deadLetterCopies = map[domain.Position]bool{}
 	for _, m := range ancestors {
 		c, err := w.tierAt(m.position).channelOf(ctx, &m)
 		if err != nil {
@@ -139,8 +140,8 @@ func (w *effectWalk) expand(ctx context.Context, generation []*effectNode) error
 
 // applyStateChanges reads the messages' events and updates their states. It returns the positions of the events that copied
 // or corrected them.
-func (w *effectWalk) applyStateChanges(ctx context.Context, generation []*effectNode) (made []eventstore.Position, err error) {
-	var last eventstore.Position
+func (w *effectWalk) applyStateChanges(ctx context.Context, generation []*effectNode) (made []domain.Position, err error) {
+	var last domain.Position
 	err = w.eachChange(ctx, generation, false, func(c *stateChange, n *effectNode) {
 		if c.position != last {
 			last = c.position
@@ -155,7 +156,7 @@ func (w *effectWalk) applyStateChanges(ctx context.Context, generation []*effect
 		}
 		n.apply(c, w.cursor.Judged)
 	})
-	return slices.DeleteFunc(made, func(p eventstore.Position) bool { return p > w.cursor.Judged }), err
+	return slices.DeleteFunc(made, func(p domain.Position) bool { return p > w.cursor.Judged }), err
 }
 
 // eachChange visits each event that changes one of the messages, once for each message that it names. nodes must be sorted.
@@ -185,8 +186,8 @@ func (w *effectWalk) eachChange(ctx context.Context, nodes []*effectNode, delive
 
 // eachReferencedNode visits the nodes that an event of their channel refers to. nodes must be sorted.
 func eachReferencedNode(e *record.Event, nodes []*effectNode, visit func(*effectNode)) {
-	between := func(first, last eventstore.MessageID) {
-		i, _ := slices.BinarySearchFunc(nodes, first, func(n *effectNode, id eventstore.MessageID) int { return cmp.Compare(n.id, id) })
+	between := func(first, last domain.MessageID) {
+		i, _ := slices.BinarySearchFunc(nodes, first, func(n *effectNode, id domain.MessageID) int { return cmp.Compare(n.id, id) })
 		for ; i < len(nodes) && nodes[i].id <= last; i++ {
 			visit(nodes[i])
 		}
@@ -201,7 +202,7 @@ func eachReferencedNode(e *record.Event, nodes []*effectNode, visit func(*effect
 
 // addCopies reads the copies and corrections created at the given log positions, and links each to its parent message
 // in the graph.
-func (w *effectWalk) addCopies(ctx context.Context, positions []eventstore.Position) error {
+func (w *effectWalk) addCopies(ctx context.Context, positions []domain.Position) error {
 	var found []arrival
 	err := w.eachArrivalAt(ctx, positions, false, func(e *record.Event) {
 		eachArrival(e, func(m arrival, _ string) {
@@ -228,9 +229,9 @@ func (w *effectWalk) addEffects(ctx context.Context, generation []*effectNode) e
 	if err != nil {
 		return err
 	}
-	positions := make([]eventstore.Position, len(claims))
+	positions := make([]domain.Position, len(claims))
 	for i, c := range claims {
-		positions[i] = eventstore.Position(c.effect)
+		positions[i] = domain.Position(c.effect)
 	}
 	found := make([]arrival, 0, len(claims))
 	err = w.eachArrivalAt(ctx, positions, false, func(e *record.Event) { found = appendUnlessCorrection(found, e) })
@@ -259,7 +260,7 @@ func (w *effectWalk) addCausalEdges(ctx context.Context, claims []causalPair, ef
 
 // readCausalPairs returns the cause-effect pairs to evaluate for a generation of messages, sorted by effect.
 func (w *effectWalk) readCausalPairs(ctx context.Context, generation []*effectNode) (claims []causalPair, err error) {
-	ids := make([]eventstore.MessageID, len(generation))
+	ids := make([]domain.MessageID, len(generation))
 	for i, n := range generation {
 		ids[i] = n.id
 	}
@@ -274,7 +275,7 @@ func (w *effectWalk) readCausalPairs(ctx context.Context, generation []*effectNo
 		return nil, nil // the batch is too large, and will be retried with fewer messages
 	}
 	slices.SortFunc(claims, func(a, b causalPair) int { return cmp.Compare(a.effect, b.effect) })
-	for n := len(claims); n > 0 && eventstore.Position(claims[n-1].effect) > w.cursor.Judged; n-- {
+	for n := len(claims); n > 0 && domain.Position(claims[n-1].effect) > w.cursor.Judged; n-- {
 		w.nodes[claims[n-1].cause].activeAfterCutoff = true
 		claims = claims[:n-1]
 	}

@@ -9,17 +9,18 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Creation describes how a message entered its channel: by a publish, or as a copy.
 type Creation struct {
-	ID         eventstore.MessageID
-	Origin     eventstore.MessageID // the originally published message; the message's own ID unless it is a copy
-	Parent     eventstore.MessageID // the message that it copies or corrects; otherwise 0
-	Cause      string               // why it was created: link, dead_letter, redrive, republish or correction
-	Position   eventstore.Position  // position of the event that created the message
+	ID         domain.MessageID
+	Origin     domain.MessageID // the originally published message; the message's own ID unless it is a copy
+	Parent     domain.MessageID // the message that it copies or corrects; otherwise 0
+	Cause      string           // why it was created: link, dead_letter, redrive, republish or correction
+	Position   domain.Position  // position of the event that created the message
 	Channel    string
-	ChannelID  eventstore.ChannelID
+	ChannelID  domain.ChannelID
 	Exchange   bool // the channel stores nothing
 	Deleted    bool // the channel is deleted
 	RoutingKey string
@@ -27,9 +28,9 @@ type Creation struct {
 	At         time.Time
 	DueAt      *time.Time
 	ExpiresAt  *time.Time
-	Offset     *eventstore.Offset     // set only in a stream
-	Trimmed    bool                   // the stream does not keep the message any more
-	CausedBy   []eventstore.MessageID // set only for a published message, not a copy
+	Offset     *domain.Offset     // set only in a stream
+	Trimmed    bool               // the stream does not keep the message any more
+	CausedBy   []domain.MessageID // set only for a published message, not a copy
 
 	Archived bool // its event is in the archive
 }
@@ -60,16 +61,16 @@ const (
 // ArrivalData holds the routing and lineage fields in the data of message.published, message.copied and message.routed
 // events.
 type ArrivalData struct {
-	Keys            []string               `json:"keys"`
-	Parents         []eventstore.MessageID `json:"parents"`
-	From            eventstore.Position    `json:"from"`
-	Corrects        eventstore.MessageID   `json:"corrects"`
-	CorrectedOrigin eventstore.MessageID   `json:"correctedOrigin"`
-	CausedBy        []eventstore.MessageID `json:"causedBy"`
-	DedupID         *string                `json:"dedupId"`
-	Cause           string                 `json:"cause"`
-	To              []eventstore.Position  `json:"to"`
-	Recall          eventstore.Position    `json:"recall"`
+	Keys            []string           `json:"keys"`
+	Parents         []domain.MessageID `json:"parents"`
+	From            domain.Position    `json:"from"`
+	Corrects        domain.MessageID   `json:"corrects"`
+	CorrectedOrigin domain.MessageID   `json:"correctedOrigin"`
+	CausedBy        []domain.MessageID `json:"causedBy"`
+	DedupID         *string            `json:"dedupId"`
+	Cause           string             `json:"cause"`
+	To              []domain.Position  `json:"to"`
+	Recall          domain.Position    `json:"recall"`
 }
 
 // ArrivalDataOf parses the data of an event, which may be nil.
@@ -89,8 +90,8 @@ func CreationsOf(e *Event, d *ArrivalData) (list []Creation) {
 	b.Priority = int(*cmp.Or(e.Priority, new(int16)))
 	b.RoutingKey = *cmp.Or(e.RoutingKey, new(""))
 	if e.Kind == eventstore.MessagePublished {
-		b.ID = eventstore.MessageID(e.Position)
-		b.Origin = eventstore.MessageID(e.Position)
+		b.ID = domain.MessageID(e.Position)
+		b.Origin = domain.MessageID(e.Position)
 		b.Parent = d.Corrects
 		b.CausedBy = d.CausedBy
 		if b.Parent != 0 {
@@ -109,7 +110,7 @@ func CreationsOf(e *Event, d *ArrivalData) (list []Creation) {
 			b.RoutingKey = d.Keys[i]
 		}
 		if e.Offset != nil {
-			b.Offset = new(*e.Offset + eventstore.Offset(i))
+			b.Offset = new(*e.Offset + domain.Offset(i))
 		}
 		list = append(list, b)
 	}
@@ -117,10 +118,10 @@ func CreationsOf(e *Event, d *ArrivalData) (list []Creation) {
 }
 
 // MessageParameters returns the messages' IDs and channels as statement parameters, and a slice for the results.
-func MessageParameters(messages []Creation) (ids []int64, channels []int32, list []eventstore.Position) {
+func MessageParameters(messages []Creation) (ids []int64, channels []int32, list []domain.Position) {
 	for _, b := range messages {
 		ids = append(ids, int64(b.ID))
 		channels = append(channels, int32(b.ChannelID))
 	}
-	return ids, channels, make([]eventstore.Position, len(messages))
+	return ids, channels, make([]domain.Position, len(messages))
 }

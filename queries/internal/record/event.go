@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 	"leat/queries/internal/stmt"
 )
@@ -52,7 +53,7 @@ const ColumnsAfterPayload = `,
 
 // ScanEvent reads EventColumns.
 func ScanEvent(row pgx.CollectableRow) (e Event, err error) {
-	var ends []eventstore.MessageID
+	var ends []domain.MessageID
 	err = row.Scan(
 		&e.Position, &e.At, &e.Kind, &e.ChannelID, &e.Delivery, &e.Offset, &e.DueAt, &e.ExpiresAt, &e.Priority,
 		&e.RoutingKey, &e.Payload, &e.ContentType, &e.Headers, &e.Actor, &e.MessageIDs, &ends, &e.OriginIDs, &e.Data, &e.Channel,
@@ -62,7 +63,7 @@ func ScanEvent(row pgx.CollectableRow) (e Event, err error) {
 }
 
 // RangesOf returns the ranges whose first and last IDs alternate in a list.
-func RangesOf(ends []eventstore.MessageID) (ranges []eventstore.MessageRange) {
+func RangesOf(ends []domain.MessageID) (ranges []eventstore.MessageRange) {
 	for i := 0; i+1 < len(ends); i += 2 {
 		ranges = append(ranges, eventstore.MessageRange{First: ends[i], Last: ends[i+1]})
 	}
@@ -124,7 +125,7 @@ func OwnPartOf(e Event) Event {
 // FromWire converts an event from its API format, and removes the defaults that the API has filled in.
 func FromWire(w *wire.Event) *Event {
 	e := &Event{Channel: w.Channel, Event: eventstore.Event{
-		Position: w.Position, At: w.At, Kind: eventstore.Kind(w.Kind), Offset: w.Offset, DueAt: w.DueAt, ExpiresAt: w.ExpiresAt,
+		Position: w.Position, At: w.At, Kind: domain.Kind(w.Kind), Offset: w.Offset, DueAt: w.DueAt, ExpiresAt: w.ExpiresAt,
 		RoutingKey: w.RoutingKey, Headers: w.Headers, Actor: w.Actor, MessageIDs: w.Messages, OriginIDs: w.Origins, Data: w.Data,
 	}}
 	published := e.Kind == eventstore.MessagePublished
@@ -152,9 +153,9 @@ func FromWire(w *wire.Event) *Event {
 }
 
 // ErasureEventPosition returns the event that has erased a published message, or 0.
-func ErasureEventPosition(e *Event) eventstore.Position {
+func ErasureEventPosition(e *Event) domain.Position {
 	var headers struct {
-		Erasure eventstore.Position `json:"leat-erased"`
+		Erasure domain.Position `json:"leat-erased"`
 	}
 	if len(e.Payload) > 0 || json.Unmarshal(e.Headers, &headers) != nil || headers.Erasure <= e.Position {
 		return 0
@@ -199,9 +200,9 @@ func ReturnMarks(data json.RawMessage) (isReturn, isMove bool) {
 }
 
 // CorrectionIDOf reads from the data of a message.redriven event which message replaces the dead letter. Without one, it is 0.
-func CorrectionIDOf(data json.RawMessage) eventstore.MessageID {
+func CorrectionIDOf(data json.RawMessage) domain.MessageID {
 	var d struct {
-		Correction eventstore.MessageID `json:"correction"`
+		Correction domain.MessageID `json:"correction"`
 	}
 	if json.Unmarshal(data, &d) != nil {
 		return 0

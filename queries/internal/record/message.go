@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // State says where a message is.
@@ -40,32 +41,32 @@ var StateByNumber = []State{Ready, Delayed, InFlight, Dead}
 
 // Message is a message as its queue, or the log, has it.
 type Message struct {
-	ID          eventstore.MessageID
-	OriginID    eventstore.MessageID
+	ID          domain.MessageID
+	OriginID    domain.MessageID
 	Channel     string
 	RoutingKey  string
 	Priority    int
-	Offset      *eventstore.Offset // set only in a stream
+	Offset      *domain.Offset // set only in a stream
 	State       State
 	Attempts    int // deliveries that count as attempts
 	PublishedAt time.Time
 	DueAt       *time.Time // delayed, or dead behind a circuit: earliest time of the next delivery
 	ExpiresAt   *time.Time
-	Delivery    eventstore.Position // in flight: the current delivery
-	LeaseUntil  *time.Time          // in flight: end of the lease
-	Owner       string              // in flight: name of the consumer
-	Reason      string              // dead: why the message died
-	Detail      string              // dead: reason that the last consumer gave
-	ErrorClass  string              // dead: error class that the last consumer gave
-	DiedAt      *time.Time          // dead: time of death
-	DeadKind    string              // dead, in a FIFO queue: failed, held or skipped; "" in the past and in a search
+	Delivery    domain.Position // in flight: the current delivery
+	LeaseUntil  *time.Time      // in flight: end of the lease
+	Owner       string          // in flight: name of the consumer
+	Reason      string          // dead: why the message died
+	Detail      string          // dead: reason that the last consumer gave
+	ErrorClass  string          // dead: error class that the last consumer gave
+	DiedAt      *time.Time      // dead: time of death
+	DeadKind    string          // dead, in a FIFO queue: failed, held or skipped; "" in the past and in a search
 	Payload     []byte
 	PayloadSize int    // full size of the payload if Payload is truncated; otherwise 0
 	Excerpt     string // the matching part of the payload or metadata; set only by Find
 	ContentType string
 	Headers     json.RawMessage
-	CausedBy    []eventstore.MessageID // a copy has the causes of its origin
-	Cancelled   bool                   // purged: it was cancelled, by ID or by routing key
+	CausedBy    []domain.MessageID // a copy has the causes of its origin
+	Cancelled   bool               // purged: it was cancelled, by ID or by routing key
 
 	ForwardedFrom *Forwarding // nil in the past and in a search
 
@@ -75,8 +76,8 @@ type Message struct {
 
 // Forwarding describes the dead letter of which a message is the forwarded copy.
 type Forwarding struct {
-	Channel    string               // the queue in which it died
-	MessageID  eventstore.MessageID // its ID in that queue
+	Channel    string           // the queue in which it died
+	MessageID  domain.MessageID // its ID in that queue
 	Reason     string
 	Detail     string // reason that the last consumer gave
 	ErrorClass string // error class that the last consumer gave
@@ -187,7 +188,7 @@ func ApplyImplicitChanges(m *Message, now time.Time, deleted bool) {
 
 // Transition says what a kind of event does to a message. It is a row of leat.effects.
 type Transition struct {
-	Kind     eventstore.Kind
+	Kind     domain.Kind
 	State    *int16 // new state of the message, an index of StateByNumber; nil: the message has left its queue
 	Attempts *int   // added to the attempts; nil: the attempts start again at 0
 }
@@ -196,12 +197,12 @@ type Transition struct {
 // (TestEffectsOfAnArchive).
 //
 // kinds: moves
-var Transitions = func() map[eventstore.Kind]Transition {
+var Transitions = func() map[domain.Kind]Transition {
 	ready := new(int16(0))
 	delayed := new(int16(1))
 	inFlight := new(int16(2))
 	dead := new(int16(3))
-	known := map[eventstore.Kind]Transition{}
+	known := map[domain.Kind]Transition{}
 	for _, e := range []Transition{
 		{eventstore.MessageDelivered, inFlight, new(1)},
 		{eventstore.MessageExtended, inFlight, new(0)},

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/readbudget"
 )
 
@@ -37,15 +37,15 @@ func CheckText(field, text string) error {
 }
 
 // InvalidField returns the error for a field with a wrong value.
-func InvalidField(field, format string, args ...any) *eventstore.Error {
-	e := eventstore.NewError(eventstore.InvalidField, format, args...)
+func InvalidField(field, format string, args ...any) *domain.Error {
+	e := domain.NewError(domain.InvalidField, format, args...)
 	e.Field = field
 	return e
 }
 
 // ChannelNotFound returns the error for a name that no channel has.
-func ChannelNotFound(name string) *eventstore.Error {
-	return eventstore.NewError(eventstore.ChannelNotFound, "There is no channel %q.", name)
+func ChannelNotFound(name string) *domain.Error {
+	return domain.NewError(domain.ChannelNotFound, "There is no channel %q.", name)
 }
 
 // MaxPageBytes limits a page's stored size: payloads, headers and ID lists. Rows beyond the limit go to the next page. A

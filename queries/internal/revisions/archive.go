@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 )
@@ -38,13 +39,13 @@ func (e *Change) object() catalogObject {
 // archivedRevisions continues a page of revisionsSQL with archived events, which it gets from the newest to the oldest.
 type archivedRevisions struct {
 	events  []Change
-	waiting map[catalogObject][]int        // the indexes of the events whose previous state is still to come
-	deleted map[string]eventstore.Position // the oldest deletion of each channel so far
+	waiting map[catalogObject][]int    // the indexes of the events whose previous state is still to come
+	deleted map[string]domain.Position // the oldest deletion of each channel so far
 }
 
 // continueRevisions fills a page up to limit events from the archive, and finds their previous states.
 func continueRevisions(ctx context.Context, r *history.OlderEvents, f *Filter, live []Change, limit int) ([]Change, error) {
-	a := archivedRevisions{waiting: map[catalogObject][]int{}, deleted: map[string]eventstore.Position{}}
+	a := archivedRevisions{waiting: map[catalogObject][]int{}, deleted: map[string]domain.Position{}}
 	for _, e := range live {
 		a.add(e)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
@@ -18,8 +19,8 @@ import (
 // FoldInput returns the events from which leat_core.fold_catalog and leat_core.fold_points compute the configuration at
 // an archived position, in the form that leat_core.events_to_fold takes. These are the nearest catalog snapshot, the
 // log.dropped event with the points of that time, and the changes since. The result is not nil.
-func FoldInput(ctx context.Context, log *history.Log, upTo eventstore.Position) ([]string, error) {
-	in := &foldInput{log: log, upTo: upTo, rows: []string{}, snapshotStarts: map[eventstore.Position]eventstore.Position{}}
+func FoldInput(ctx context.Context, log *history.Log, upTo domain.Position) ([]string, error) {
+	in := &foldInput{log: log, upTo: upTo, rows: []string{}, snapshotStarts: map[domain.Position]domain.Position{}}
 	if err := in.addSnapshot(ctx); err != nil {
 		return nil, err
 	}
@@ -31,7 +32,7 @@ func FoldInput(ctx context.Context, log *history.Log, upTo eventstore.Position) 
 	if err := in.addChanges(ctx, history.EventsFilter{From: pointsAsOf + 1, To: in.base, Kinds: eventsByRevisionKind["point"], AcrossGaps: true}); err != nil {
 		return nil, err
 	}
-	var kinds []eventstore.Kind
+	var kinds []domain.Kind
 	for kind, events := range eventsByRevisionKind {
 		if kind != "token" {
 			kinds = append(kinds, events...)
@@ -43,13 +44,13 @@ func FoldInput(ctx context.Context, log *history.Log, upTo eventstore.Position) 
 
 type foldInput struct {
 	log  *history.Log
-	upTo eventstore.Position
+	upTo domain.Position
 	rows []string
 
-	base           eventstore.Position                         // the position that the nearest snapshot reflects; 0 without one
-	pages          []record.Event                              // of that snapshot
-	snapshotStarts map[eventstore.Position]eventstore.Position // the first page of each snapshot found, by the position that it reflects
-	nextSnapshot   eventstore.Position                         // the first page of the first snapshot that is too new; 0 without one
+	base           domain.Position                     // the position that the nearest snapshot reflects; 0 without one
+	pages          []record.Event                      // of that snapshot
+	snapshotStarts map[domain.Position]domain.Position // the first page of each snapshot found, by the position that it reflects
+	nextSnapshot   domain.Position                     // the first page of the first snapshot that is too new; 0 without one
 }
 
 // snapshotsPageSize is small, so that a search for snapshots reads few files beyond the one that it wants.
@@ -82,7 +83,7 @@ func (in *foldInput) each(ctx context.Context, f history.EventsFilter, visit fun
 // addSnapshot adds the latest snapshot up to the position. Retention writes a snapshot when it drops the events before it, so
 // its pages usually come long after the position, and may still be in the database.
 func (in *foldInput) addSnapshot(ctx context.Context) error {
-	snapshots := history.EventsFilter{Kinds: []eventstore.Kind{eventstore.CatalogSnapshot}, AcrossGaps: true, Limit: snapshotsPageSize}
+	snapshots := history.EventsFilter{Kinds: []domain.Kind{eventstore.CatalogSnapshot}, AcrossGaps: true, Limit: snapshotsPageSize}
 	later := snapshots
 	later.From = in.upTo + 1
 	if err := in.each(ctx, later, in.learnPage); err != nil {
@@ -111,7 +112,7 @@ func (in *foldInput) addSnapshot(ctx context.Context) error {
 // learnPage records a page of a snapshot, and returns false if that is too new.
 func (in *foldInput) learnPage(e *record.Event) (bool, error) {
 	var data struct {
-		AsOf eventstore.Position `json:"as_of"`
+		AsOf domain.Position `json:"as_of"`
 	}
 	if err := decodeData(e, &data); err != nil {
 		return false, err
@@ -133,8 +134,8 @@ func (in *foldInput) learnPage(e *record.Event) (bool, error) {
 
 // addPoints adds the log.dropped event that follows the nearest snapshot, and returns the position as of which it has the
 // replication points. If that drop has failed, an earlier one serves. Without any, the result is 0.
-func (in *foldInput) addPoints(ctx context.Context) (asOf eventstore.Position, err error) {
-	drops := history.EventsFilter{Kinds: []eventstore.Kind{eventstore.LogDropped}, To: in.nextSnapshot, AcrossGaps: true, Limit: 1}
+func (in *foldInput) addPoints(ctx context.Context) (asOf domain.Position, err error) {
+	drops := history.EventsFilter{Kinds: []domain.Kind{eventstore.LogDropped}, To: in.nextSnapshot, AcrossGaps: true, Limit: 1}
 	for _, reflected := range slices.Backward(slices.Sorted(maps.Keys(in.snapshotStarts))) {
 		drops.From = in.snapshotStarts[reflected]
 		if drops.From > reflected+1 { // otherwise an upgrade or a restore has written it, and no drop follows
@@ -147,9 +148,9 @@ func (in *foldInput) addPoints(ctx context.Context) (asOf eventstore.Position, e
 	return 0, nil
 }
 
-func (in *foldInput) addFirstDrop(ctx context.Context, drops history.EventsFilter) (asOf eventstore.Position, err error) {
+func (in *foldInput) addFirstDrop(ctx context.Context, drops history.EventsFilter) (asOf domain.Position, err error) {
 	err = in.each(ctx, drops, func(e *record.Event) (bool, error) {
-		var data struct{ To eventstore.Position }
+		var data struct{ To domain.Position }
 		if err := decodeData(e, &data); err != nil || data.To > in.base {
 			return false, err
 		}
@@ -169,12 +170,12 @@ func (in *foldInput) addChanges(ctx context.Context, f history.EventsFilter) err
 
 func (in *foldInput) add(e *record.Event) error {
 	row, err := json.Marshal(struct {
-		Position eventstore.Position `json:"position"`
-		At       time.Time           `json:"at"`
-		Kind     eventstore.Kind     `json:"kind"`
-		Channel  string              `json:"channel,omitempty"`
-		Actor    string              `json:"actor,omitempty"`
-		Data     json.RawMessage     `json:"data,omitempty"`
+		Position domain.Position `json:"position"`
+		At       time.Time       `json:"at"`
+		Kind     domain.Kind     `json:"kind"`
+		Channel  string          `json:"channel,omitempty"`
+		Actor    string          `json:"actor,omitempty"`
+		Data     json.RawMessage `json:"data,omitempty"`
 	}{e.Position, e.At, e.Kind, e.Channel, e.Actor, e.Data})
 	in.rows = append(in.rows, string(row))
 	return err

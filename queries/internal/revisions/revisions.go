@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
@@ -37,7 +38,7 @@ type Filter struct {
 }
 
 // eventsByRevisionKind lists the events of each kind of revision.
-var eventsByRevisionKind = map[string][]eventstore.Kind{
+var eventsByRevisionKind = map[string][]domain.Kind{
 	"channel":  {"channel.declared", "channel.altered", "channel.deleted"},
 	"link":     {"link.declared", "link.altered", "link.deleted"},
 	"relay":    {"relay.declared", "relay.deleted"},
@@ -181,7 +182,7 @@ func Read(ctx context.Context, log *history.Log, f Filter) (events []Change, pag
 	if err != nil {
 		return nil, page, err
 	}
-	last := eventstore.Position(cmp.Or(before, math.MaxInt64) - 1)
+	last := domain.Position(cmp.Or(before, math.MaxInt64) - 1)
 	if f.Until != nil {
 		last = min(last, f.Until.Position)
 	}
@@ -190,7 +191,7 @@ func Read(ctx context.Context, log *history.Log, f Filter) (events []Change, pag
 	if _, err := history.CheckFilter(&period); err != nil {
 		return nil, page, err
 	}
-	older, err := log.ReadNewer(ctx, period, func(db *history.Database, after eventstore.Position) error {
+	older, err := log.ReadNewer(ctx, period, func(db *history.Database, after domain.Position) error {
 		events, err = stmt.Collect(ctx, db.Pool, scanChange, revisionsSQL, stmt.KindNames(kinds), stmt.NullIfEmpty(f.Channel), stmt.NullIfEmpty(f.Actor), last, limit+1,
 			stmt.OptionalTime(f.Since), stmt.OptionalTime(f.Before), after)
 		if err != nil {
@@ -227,7 +228,7 @@ func scanChange(row pgx.CollectableRow) (e Change, err error) {
 	return e, err
 }
 
-func eventKindsOfRevisions(kinds []string) (events []eventstore.Kind, err error) {
+func eventKindsOfRevisions(kinds []string) (events []domain.Kind, err error) {
 	all := slices.Sorted(maps.Keys(eventsByRevisionKind))
 	if kinds == nil {
 		kinds = all

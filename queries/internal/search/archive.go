@@ -6,12 +6,13 @@ import (
 	"strings"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 )
 
-func archivedHits(ctx context.Context, a *history.Archive, f *FindFilter, all history.Range, limit int) (hits []searchHit, low eventstore.Position, err error) {
+func archivedHits(ctx context.Context, a *history.Archive, f *FindFilter, all history.Range, limit int) (hits []searchHit, low domain.Position, err error) {
 	m, err := newSearchMatcher(ctx, a, f)
 	if err != nil {
 		return nil, 0, err
@@ -35,7 +36,7 @@ func archivedHits(ctx context.Context, a *history.Archive, f *FindFilter, all hi
 }
 
 // lastHits searches roughly so many events at the end of a range, and returns the newest hits and the lowest position searched.
-func (m *archiveSearchMatcher) lastHits(ctx context.Context, all history.Range, events int64, limit int) (hits []searchHit, low eventstore.Position, err error) {
+func (m *archiveSearchMatcher) lastHits(ctx context.Context, all history.Range, events int64, limit int) (hits []searchHit, low domain.Position, err error) {
 	low, err = m.log.Files.LastArrivals(m.channels, m.RoutingKey, all.Low, all.High, events, func(e *wire.Event) (bool, error) {
 		more, err := m.hits(ctx, record.FromWire(e))
 		hits = append(hits, more...)
@@ -84,7 +85,7 @@ func (m *archiveSearchMatcher) hits(ctx context.Context, e *record.Event) (hits 
 		headers := e.Headers
 		dedupID := d.DedupID
 		if e.Kind == eventstore.MessageCopied {
-			if origin, err = m.log.Event(ctx, eventstore.Position(b.Origin)); err != nil {
+			if origin, err = m.log.Event(ctx, domain.Position(b.Origin)); err != nil {
 				return nil, err
 			}
 			if origin == nil {

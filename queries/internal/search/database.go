@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
@@ -16,7 +16,7 @@ import (
 )
 
 // liveHits searches the database. It matches a copy whose origin has moved to the archive by the archived content.
-func liveHits(ctx context.Context, v *history.View, db *history.Database, f *FindFilter, all history.Range, limit int) ([]searchHit, eventstore.Position, error) {
+func liveHits(ctx context.Context, v *history.View, db *history.Database, f *FindFilter, all history.Range, limit int) ([]searchHit, domain.Position, error) {
 	if f.All {
 		if l, err := listArrivals(ctx, db, f, all, limit); err != nil {
 			return nil, 0, err
@@ -213,7 +213,7 @@ limit $6`
 // orphanedCopiesIn returns the newest copy events in a log range whose original messages have been dropped from the log, so
 // that the regular search (findSQL) misses them. It also returns the lowest position down to which the list is
 // complete.
-func orphanedCopiesIn(ctx context.Context, db *history.Database, origins history.Range, f *FindFilter, p history.SearchRange) (orphans []record.Event, low eventstore.Position, err error) {
+func orphanedCopiesIn(ctx context.Context, db *history.Database, origins history.Range, f *FindFilter, p history.SearchRange) (orphans []record.Event, low domain.Position, err error) {
 	if p.Indexed && f.DedupID != "" { // scan instead: the dedup ID left the index when the original was dropped
 		p.Indexed = false
 		if p.Range, err = db.LimitPartitionSpan(ctx, p.Range, true); err != nil {

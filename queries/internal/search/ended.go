@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/eventstore/wire"
 	"leat/queries/internal/history"
@@ -14,11 +15,11 @@ import (
 )
 
 // endingKind returns the kind of event that leaves a message in a state, if that is one in which it has ended.
-func endingKind(s record.State) (kind eventstore.Kind, ok bool) {
+func endingKind(s record.State) (kind domain.Kind, ok bool) {
 	if s == record.Dead {
 		return eventstore.MessageDeadLettered, true
 	}
-	kind = eventstore.Kind("message." + s)
+	kind = domain.Kind("message." + s)
 	move, known := record.Transitions[kind]
 	return kind, known && move.State == nil
 }
@@ -52,7 +53,7 @@ var omittedBeginnings = spec.Omission{
 }
 
 // foundMessage returns a message with as much of its history as a search asks for.
-func foundMessage(ctx context.Context, page *history.Page, f *FindFilter, id eventstore.MessageID) (record.Message, error) {
+func foundMessage(ctx context.Context, page *history.Page, f *FindFilter, id domain.MessageID) (record.Message, error) {
 	if !f.Full && f.Ended == "" {
 		return trace.ReplayMessage(ctx, page, id, nil, nil)
 	}
@@ -88,9 +89,9 @@ func foundMessage(ctx context.Context, page *history.Page, f *FindFilter, id eve
 	return m, err
 }
 
-func liveEndings(ctx context.Context, db *history.Database, f *FindFilter, all history.Range, limit int) (hits []searchHit, low eventstore.Position, err error) {
+func liveEndings(ctx context.Context, db *history.Database, f *FindFilter, all history.Range, limit int) (hits []searchHit, low domain.Position, err error) {
 	kind, _ := endingKind(f.Ended)
-	kinds := []eventstore.Kind{kind}
+	kinds := []domain.Kind{kind}
 	part, events, err := denseListing(ctx, db, f, kinds, all, limit)
 	if err == nil && events == 0 {
 		part, err = nextWindow(ctx, db, f, all)
@@ -103,13 +104,13 @@ func liveEndings(ctx context.Context, db *history.Database, f *FindFilter, all h
 	return l.hits, l.low, err
 }
 
-func archivedEndings(ctx context.Context, a *history.Archive, f *FindFilter, all history.Range, limit int) (hits []searchHit, low eventstore.Position, err error) {
+func archivedEndings(ctx context.Context, a *history.Archive, f *FindFilter, all history.Range, limit int) (hits []searchHit, low domain.Position, err error) {
 	m, err := newSearchMatcher(ctx, a, f)
 	if err != nil {
 		return nil, 0, err
 	}
 	kind, _ := endingKind(f.Ended)
-	endings := history.EventsFilter{Since: f.Since, Until: f.Until, Kinds: []eventstore.Kind{kind}}
+	endings := history.EventsFilter{Since: f.Since, Until: f.Until, Kinds: []domain.Kind{kind}}
 	scanned := 0
 	low = all.Low
 	err = a.Files.Scan(all.Low, all.High, true, f.Since, f.Until, endings.Kinds, "", func(w *wire.Event) (bool, error) {

@@ -14,7 +14,7 @@ import (
 	"slices"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/progress"
 	"leat/eventstore/spec"
 	"leat/queries/internal/history"
@@ -35,16 +35,16 @@ func maxFoundBytes(ctx context.Context) int { return 2 * request.PageBytes(ctx) 
 
 // FindFilter selects messages by their content. Messages must match all fields that are set.
 type FindFilter struct {
-	Channels     []eventstore.ChannelID // channels that the messages were published or copied to; nil selects all
-	Text         string                 // words, each of which the message has in its id, channel, routing key, dedup id, headers or payload
+	Channels     []domain.ChannelID // channels that the messages were published or copied to; nil selects all
+	Text         string             // words, each of which the message has in its id, channel, routing key, dedup id, headers or payload
 	RoutingKey   *string
 	DedupID      string
 	Content      Content
-	From, To     eventstore.Position  // positions of the messages' events, inclusive
-	BeforeID     eventstore.MessageID // within the event at To, select only messages with lower IDs; 0 selects all
-	Since, Until time.Time            // Since inclusive, Until exclusive; without Since, From, RoutingKey and DedupID, the search goes back a day
-	Limit        int                  // 1 to MaxLimit; 0 is DefaultLimit
-	AcrossGaps   bool                 // search on where positions are missing from the log; implied without Since and From
+	From, To     domain.Position  // positions of the messages' events, inclusive
+	BeforeID     domain.MessageID // within the event at To, select only messages with lower IDs; 0 selects all
+	Since, Until time.Time        // Since inclusive, Until exclusive; without Since, From, RoutingKey and DedupID, the search goes back a day
+	Limit        int              // 1 to MaxLimit; 0 is DefaultLimit
+	AcrossGaps   bool             // search on where positions are missing from the log; implied without Since and From
 
 	Full        bool         // return payloads and histories; large ones end the search before the limit
 	Ended       record.State // only messages that have ended so; Since and Until then refer to their end
@@ -81,14 +81,14 @@ type Content struct {
 
 // Found is the result of Find so far, or a step of it.
 type Found struct {
-	Messages []record.Message         // with excerpts instead of payloads, the newest first
-	Since    time.Time                // the filter's Since, or its default
-	From, To eventstore.Position      // the range to search
-	Searched eventstore.Position      // all positions from this one up have been searched
-	BeforeID eventstore.MessageID     // last ID found, if the limit was reached within the event at position Searched-1
-	Complete bool                     // the whole range is searched; otherwise the limit has ended the search, or a search by key has left out the older archive
-	Missing  [][2]eventstore.Position // the gaps of the log in the range, which cannot be searched
-	Omitted  []spec.Omission          // what lies before the range, unless the filter has excluded it
+	Messages []record.Message     // with excerpts instead of payloads, the newest first
+	Since    time.Time            // the filter's Since, or its default
+	From, To domain.Position      // the range to search
+	Searched domain.Position      // all positions from this one up have been searched
+	BeforeID domain.MessageID     // last ID found, if the limit was reached within the event at position Searched-1
+	Complete bool                 // the whole range is searched; otherwise the limit has ended the search, or a search by key has left out the older archive
+	Missing  [][2]domain.Position // the gaps of the log in the range, which cannot be searched
+	Omitted  []spec.Omission      // what lies before the range, unless the filter has excluded it
 
 	bytes int // of the payloads and histories so far
 }
@@ -163,7 +163,7 @@ func (f *FindFilter) check() error {
 		err = errors.Join(err, request.InvalidField("all", "cannot be combined with a condition on the messages"))
 	}
 	if err == nil && !f.selectsArrivals() && f.Ended == "" {
-		err = eventstore.NewError(eventstore.InvalidRequest,
+		err = domain.NewError(domain.InvalidRequest,
 			"The request must select messages by text, routingKey, dedupId, headers or payload, or by how they ended, or ask for all.")
 	}
 	return err
@@ -252,7 +252,7 @@ func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before 
 		}
 		m, err := foundMessage(ctx, page, f, h.id)
 		switch {
-		case !f.selectsArrivals() && errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}):
+		case !f.selectsArrivals() && errors.Is(err, &domain.Error{Code: domain.EventsGone}):
 			step.Omitted = slices.Compact(append(slices.Clone(step.Omitted), omittedBeginnings))
 			continue
 		case history.AsDropped(err) != nil: // retention has kept its first event, but only for another message's sake
@@ -284,15 +284,15 @@ func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before 
 
 // searchHit is a message that a search has found.
 type searchHit struct {
-	position           eventstore.Position
-	id                 eventstore.MessageID
+	position           domain.Position
+	id                 domain.MessageID
 	searchableMetadata []byte // searchable text other than the payload, one field per line
 	falsePositive      bool   // a false positive: the payload has the text, but not where required
 }
 
 // findHits searches the newest part of a position range, and returns the lowest position searched. Hits are sorted newest
 // first. Those beyond limit may be omitted. Without a condition on the content, it finds the events that ended messages.
-func findHits(ctx context.Context, v *history.View, f *FindFilter, all history.Range, limit int) (hits []searchHit, low eventstore.Position, err error) {
+func findHits(ctx context.Context, v *history.View, f *FindFilter, all history.Range, limit int) (hits []searchHit, low domain.Position, err error) {
 	err = v.ReadNewest(all, history.Readers{
 		InDatabase: func(db *history.Database, part history.Range) error {
 			if f.selectsArrivals() {

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
@@ -20,7 +21,7 @@ const (
 	minDenseMessages = 16   // with fewer messages in the sample, the key index is cheaper
 )
 
-var arrivalKinds = []eventstore.Kind{eventstore.MessagePublished, eventstore.MessageCopied} // kinds: arrives
+var arrivalKinds = []domain.Kind{eventstore.MessagePublished, eventstore.MessageCopied} // kinds: arrives
 
 // fromListedEventsSQL adds 0 to keep the planner on the primary key, and converts the kinds in a subquery, which runs only once.
 const fromListedEventsSQL = `
@@ -35,7 +36,7 @@ select count(*), coalesce(sum(greatest(cardinality(e.message_ids), 1)), 0)` + fr
 // denseListing returns the part of a range to list next, and how many of its events probably have limit messages. That number
 // is 0 if the events are sparse, or if the search is too small to be worth the sample.
 func denseListing(
-	ctx context.Context, db *history.Database, f *FindFilter, kinds []eventstore.Kind, all history.Range, limit int,
+	ctx context.Context, db *history.Database, f *FindFilter, kinds []domain.Kind, all history.Range, limit int,
 ) (part history.Range, events int, err error) {
 	if limit <= maxFindCandidates {
 		return all, 0, nil
@@ -67,13 +68,13 @@ limit $7`
 // listing has the messages that the newest events of a range list.
 type listing struct {
 	hits        []searchHit
-	low         eventstore.Position  // the range is searched down to here
-	firstOrigin eventstore.MessageID // the lowest origin of the copies among the hits, or 0
+	low         domain.Position  // the range is searched down to here
+	firstOrigin domain.MessageID // the lowest origin of the copies among the hits, or 0
 }
 
 // listMessages reads at most so many events of some kinds, the newest first, until it has limit hits.
 func listMessages(
-	ctx context.Context, db *history.Database, f *FindFilter, kinds []eventstore.Kind, part history.Range, events, limit int,
+	ctx context.Context, db *history.Database, f *FindFilter, kinds []domain.Kind, part history.Range, events, limit int,
 ) (l listing, err error) {
 	var (
 		position           int64
@@ -86,15 +87,15 @@ func listMessages(
 			return nil
 		}
 		if len(ids)+len(ends) == 0 && f.All { // a publish
-			ids = append(ids, eventstore.MessageID(position))
+			ids = append(ids, domain.MessageID(position))
 		}
 		for _, id := range origins {
 			l.firstOrigin = min(cmp.Or(l.firstOrigin, id), id)
 		}
-		l.hits = f.appendListed(l.hits, eventstore.Position(position), ids, record.RangesOf(ends))
+		l.hits = f.appendListed(l.hits, domain.Position(position), ids, record.RangesOf(ends))
 		read++
 		if read == events || len(l.hits) >= limit {
-			l.low = eventstore.Position(position)
+			l.low = domain.Position(position)
 		}
 		return nil
 	}, listEventsSQL, part.Low, part.High, stmt.KindNames(kinds), stmt.Int32s(f.Channels), stmt.OptionalTime(f.Since), stmt.OptionalTime(f.Until), events)
@@ -102,7 +103,7 @@ func listMessages(
 }
 
 // appendListed appends a hit for each message that the event at a position lists, the newest first.
-func (f *FindFilter) appendListed(hits []searchHit, p eventstore.Position, listed []eventstore.MessageID, ranges []eventstore.MessageRange) []searchHit {
+func (f *FindFilter) appendListed(hits []searchHit, p domain.Position, listed []domain.MessageID, ranges []eventstore.MessageRange) []searchHit {
 	ids := slices.Clone(listed)
 	for _, r := range ranges {
 		for id := r.First; id <= r.Last; id++ {
@@ -129,7 +130,7 @@ func listArrivals(ctx context.Context, db *history.Database, f *FindFilter, all 
 	if err != nil || l.firstOrigin == 0 {
 		return &l, err
 	}
-	if complete, err := db.IsComplete(ctx, history.Range{Low: eventstore.Position(l.firstOrigin), High: part.High}); err != nil || !complete {
+	if complete, err := db.IsComplete(ctx, history.Range{Low: domain.Position(l.firstOrigin), High: part.High}); err != nil || !complete {
 		return nil, err
 	}
 	return &l, nil

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/eventstore/wire"
 	"leat/queries/internal/history"
@@ -18,22 +19,22 @@ import (
 
 // PastFilter selects a channel's past messages, as a republish does. Unset fields match everything.
 type PastFilter struct {
-	Channel              string              // if the name was reused, the most recent channel that had it
-	From, To             eventstore.Position // positions of the messages' events, both inclusive
-	FromOffset, ToOffset *eventstore.Offset  // stream offsets, both inclusive
-	Since, Until         time.Time           // Since is inclusive, Until is exclusive
-	Pattern              eventstore.Pattern  // routing key pattern
+	Channel              string             // if the name was reused, the most recent channel that had it
+	From, To             domain.Position    // positions of the messages' events, both inclusive
+	FromOffset, ToOffset *domain.Offset     // stream offsets, both inclusive
+	Since, Until         time.Time          // Since is inclusive, Until is exclusive
+	Pattern              eventstore.Pattern // routing key pattern
 }
 
 // PastMessage is a message as it came into its channel. It has no payload if it is gone.
 type PastMessage struct {
 	record.Message
-	Position eventstore.Position // position of the message's event
-	Gone     bool                // it was erased, or its origin is older than the archive
+	Position domain.Position // position of the message's event
+	Gone     bool            // it was erased, or its origin is older than the archive
 }
 
 // PastMessages visits the archived messages of a channel in order, and returns the range of positions read.
-func PastMessages(ctx context.Context, log *history.Log, f PastFilter, visit func(*PastMessage) error) (from, to eventstore.Position, err error) {
+func PastMessages(ctx context.Context, log *history.Log, f PastFilter, visit func(*PastMessage) error) (from, to domain.Position, err error) {
 	var last searchHit
 	err = log.ReadWholeArchive(ctx, func(a *history.Archive) error {
 		all, err := rangeForPastFilter(a, &f)
@@ -53,8 +54,8 @@ func PastMessages(ctx context.Context, log *history.Log, f PastFilter, visit fun
 					continue
 				}
 				m := PastMessage{Message: record.InitialMessage(&b), Position: e.Position}
-				if _, err := a.FillContent(ctx, &b, &m.Message); err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) &&
-					!errors.Is(err, &eventstore.Error{Code: eventstore.MessageNotFound}) { // the origin is in a skipped file, or in a gap of the log
+				if _, err := a.FillContent(ctx, &b, &m.Message); err != nil && !errors.Is(err, &domain.Error{Code: domain.EventsGone}) &&
+					!errors.Is(err, &domain.Error{Code: domain.MessageNotFound}) { // the origin is in a skipped file, or in a gap of the log
 					return false, err
 				}
 				m.Gone = m.Payload == nil
@@ -86,9 +87,9 @@ func rangeForPastFilter(a *history.Archive, f *PastFilter) (all history.Range, e
 	case err != nil:
 		return all, err
 	case c.Kind == "" && !slices.Contains(names, f.Channel):
-		return all, eventstore.NewError(eventstore.ChannelNotFound, "The archive has no channel %q.", f.Channel)
+		return all, domain.NewError(domain.ChannelNotFound, "The archive has no channel %q.", f.Channel)
 	case c.Kind != spec.Stream && c.Kind != "" && (f.FromOffset != nil || f.ToOffset != nil):
-		return all, eventstore.NewError(eventstore.InvalidField, "Offsets are for streams, which %q is not.", f.Channel)
+		return all, domain.NewError(domain.InvalidField, "Offsets are for streams, which %q is not.", f.Channel)
 	case history.NamesEmptyRange(f.From, f.To):
 		return history.Range{Low: f.From, High: f.To}, nil
 	}

@@ -3,7 +3,7 @@ package stmt
 import (
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // A list of ids goes to PostgreSQL as a list of plain numbers. Without prepared statements,
@@ -47,7 +47,7 @@ func OptionalTime(t time.Time) *time.Time {
 }
 
 // KindNames makes the parameter of a filter. An empty list becomes null.
-func KindNames(kinds []eventstore.Kind) []string {
+func KindNames(kinds []domain.Kind) []string {
 	if len(kinds) == 0 {
 		return nil
 	}

@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // BorrowedBytes has bytes of the connection's buffer. They are valid until the next row.
@@ -18,7 +18,7 @@ func (b *BorrowedBytes) ScanBytes(v []byte) error {
 }
 
 // ReusableIDArray is an array that uses the same memory for all rows.
-type ReusableIDArray []eventstore.MessageID
+type ReusableIDArray []domain.MessageID
 
 // SetDimensions makes room for the array. nil means null.
 func (l *ReusableIDArray) SetDimensions(dimensions []pgtype.ArrayDimension) error {

@@ -6,13 +6,13 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/stmt"
 )
 
 // causedMessageFinder returns the messages caused by any of the given messages, in ID order, up to limit.
-type causedMessageFinder = func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error)
+type causedMessageFinder = func(ctx context.Context, causes []domain.MessageID, limit int) ([]domain.MessageID, error)
 
 // maxRecentCauseEvents is the maximum number of events that a reader scans itself when the projection lags.
 const maxRecentCauseEvents = 100_000
@@ -55,11 +55,11 @@ limit $2`
 // newCausedMessageFinder returns a function that finds the messages caused by given messages. It combines the "causes" projection
 // with a scan of newer events. complete is false if the projection lags too far to scan them all.
 func newCausedMessageFinder(ctx context.Context, v *history.View) (find causedMessageFinder, complete bool, err error) {
-	recent := map[eventstore.MessageID][]eventstore.MessageID{}
+	recent := map[domain.MessageID][]domain.MessageID{}
 	complete = true
 	err = v.ReadCurrentState(func(db *history.Database) error {
 		_, err := stmt.WithGenericPlan(ctx, db.Pool, func(row pgx.CollectableRow) (none struct{}, err error) {
-			var causes, effects []eventstore.MessageID
+			var causes, effects []domain.MessageID
 			err = row.Scan(&causes, &effects, &complete)
 			for i, effect := range effects {
 				recent[causes[i]] = append(recent[causes[i]], effect)
@@ -68,20 +68,20 @@ func newCausedMessageFinder(ctx context.Context, v *history.View) (find causedMe
 		}, recentCausesSQL, maxRecentCauseEvents)
 		return err
 	})
-	return func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error) {
-		var effects []eventstore.MessageID
+	return func(ctx context.Context, causes []domain.MessageID, limit int) ([]domain.MessageID, error) {
+		var effects []domain.MessageID
 		later := history.Range{Low: history.Infinity, High: history.Infinity} // a message is always newer than its cause
 		for _, id := range causes {
 			effects = append(effects, recent[id]...)
-			later.Low = min(later.Low, eventstore.Position(id))
+			later.Low = min(later.Low, domain.Position(id))
 		}
-		add := func(more []eventstore.MessageID, err error) error {
+		add := func(more []domain.MessageID, err error) error {
 			effects = append(effects, more...)
 			return err
 		}
 		err := v.ReadAll(later, history.Readers{
 			InDatabase: func(db *history.Database, _ history.Range) error {
-				return add(stmt.WithGenericPlan(ctx, db.Pool, pgx.RowTo[eventstore.MessageID], causedMessagesSQL, stmt.Int64s(causes), limit))
+				return add(stmt.WithGenericPlan(ctx, db.Pool, pgx.RowTo[domain.MessageID], causedMessagesSQL, stmt.Int64s(causes), limit))
 			},
 			InArchive: func(a *history.Archive, _ history.Range) error { return add(a.Files.Effects(causes, a.End, limit)) },
 		})
@@ -92,7 +92,7 @@ func newCausedMessageFinder(ctx context.Context, v *history.View) (find causedMe
 }
 
 // ReadEffects returns the messages caused by any of the given messages, in ID order, up to limit.
-func ReadEffects(ctx context.Context, log *history.Log, causes []eventstore.MessageID, limit int) (effects []eventstore.MessageID, err error) {
+func ReadEffects(ctx context.Context, log *history.Log, causes []domain.MessageID, limit int) (effects []domain.MessageID, err error) {
 	err = log.ReadOnPrimary(ctx, func(v *history.View) error {
 		find, complete, err := newCausedMessageFinder(ctx, v)
 		if err != nil {
@@ -100,9 +100,9 @@ func ReadEffects(ctx context.Context, log *history.Log, causes []eventstore.Mess
 		}
 		if !complete {
 			if why, _ := v.CausesLagReason(ctx); why == history.LagReasonTransaction {
-				return eventstore.NewError(eventstore.Busy, "Not all effects can be found while a transaction that has published is open. leat doctor names it.")
+				return domain.NewError(domain.Busy, "Not all effects can be found while a transaction that has published is open. leat doctor names it.")
 			}
-			return eventstore.NewError(eventstore.Busy, "The projection causes is too far behind to find all effects. leat projection list shows its lag.")
+			return domain.NewError(domain.Busy, "The projection causes is too far behind to find all effects. leat projection list shows its lag.")
 		}
 		effects, err = find(ctx, causes, limit)
 		return err

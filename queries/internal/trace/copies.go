@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
@@ -13,17 +14,17 @@ import (
 
 // routedEventRef is an event that has made copies of a message.
 type routedEventRef struct {
-	parent   eventstore.MessageID
-	position eventstore.Position
+	parent   domain.MessageID
+	position domain.Position
 }
 
 // readCopies returns the first copies that the given routing events made, sorted by event and ID, excluding the known IDs.
 func readCopies(
-	ctx context.Context, v *history.View, routes []routedEventRef, known []eventstore.MessageID, after eventstore.MessageID, limit int,
+	ctx context.Context, v *history.View, routes []routedEventRef, known []domain.MessageID, after domain.MessageID, limit int,
 ) (found []record.Creation, err error) {
 	oldest := history.Infinity
 	for _, r := range routes {
-		oldest = min(oldest, eventstore.Position(r.parent))
+		oldest = min(oldest, domain.Position(r.parent))
 	}
 	err = v.ReadNewest(history.Range{Low: oldest, High: oldest}, history.Readers{
 		InDatabase: func(db *history.Database, _ history.Range) error {
@@ -78,7 +79,7 @@ where i.id <> all ($3::bigint[])
 order by r.n, i.id
 limit $5`
 
-func liveCopies(ctx context.Context, db *history.Database, routes []routedEventRef, known []eventstore.MessageID, after eventstore.MessageID, limit int) ([]record.Creation, error) {
+func liveCopies(ctx context.Context, db *history.Database, routes []routedEventRef, known []domain.MessageID, after domain.MessageID, limit int) ([]record.Creation, error) {
 	parents := make([]int64, len(routes))
 	routed := make([]int64, len(routes))
 	for i, r := range routes {
@@ -89,9 +90,9 @@ func liveCopies(ctx context.Context, db *history.Database, routes []routedEventR
 }
 
 func archivedCopies(
-	ctx context.Context, a *history.Archive, routes []routedEventRef, known []eventstore.MessageID, after eventstore.MessageID, limit int,
+	ctx context.Context, a *history.Archive, routes []routedEventRef, known []domain.MessageID, after domain.MessageID, limit int,
 ) (found []record.Creation, err error) {
-	made := map[eventstore.Position]map[eventstore.MessageID][]record.Creation{} // a cache, because many related messages share one message.routed event
+	made := map[domain.Position]map[domain.MessageID][]record.Creation{} // a cache, because many related messages share one message.routed event
 	for _, r := range routes {
 		if made[r.position] == nil {
 			if made[r.position], err = copiesByParent(ctx, a, r.position); err != nil {
@@ -115,7 +116,7 @@ func archivedCopies(
 }
 
 // copiesByParent returns the copies that a message.routed event has made, by their parents and in order.
-func copiesByParent(ctx context.Context, a *history.Archive, p eventstore.Position) (map[eventstore.MessageID][]record.Creation, error) {
+func copiesByParent(ctx context.Context, a *history.Archive, p domain.Position) (map[domain.MessageID][]record.Creation, error) {
 	routed, err := a.Event(ctx, p)
 	if err != nil {
 		return nil, err
@@ -132,7 +133,7 @@ func copiesByParent(ctx context.Context, a *history.Archive, p eventstore.Positi
 		}
 	}
 	slices.SortFunc(all, func(a, b record.Creation) int { return cmp.Compare(a.ID, b.ID) })
-	copies := map[eventstore.MessageID][]record.Creation{}
+	copies := map[domain.MessageID][]record.Creation{}
 	for _, b := range all {
 		b.Cause = how.Cause
 		copies[b.Parent] = append(copies[b.Parent], b)

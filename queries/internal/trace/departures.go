@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
 )
@@ -13,9 +14,9 @@ import (
 // departure says how a message has left its queue for other channels. The log has message.redriven both for an operator's
 // move and for the queue's own, so only the cause of the routing before it tells them apart.
 type departure struct {
-	left     bool                // it has left, and lives on in copies
-	cause    string              // of these copies: dead_letter or redrive
-	routed   eventstore.Position // the event that has made them
+	left     bool            // it has left, and lives on in copies
+	cause    string          // of these copies: dead_letter or redrive
+	routed   domain.Position // the event that has made them
 	isReturn bool
 	isMove   bool // it is a return to a named queue
 	actor    string
@@ -52,7 +53,7 @@ func (d *departure) hasExpired() bool { return d.reason == "expired" }
 const maxMoves = 10
 
 // moves has the copies with which messages have left their queues, by the ID of their parent.
-type moves map[eventstore.MessageID][]*lineageNode
+type moves map[domain.MessageID][]*lineageNode
 
 // readMoves follows messages from queue to queue. It reads beyond the limits of the family, which it leaves as it is.
 func (f *family) readMoves(ctx context.Context, generation []*lineageNode) (moves, error) {
@@ -68,7 +69,7 @@ func (f *family) readMoves(ctx context.Context, generation []*lineageNode) (move
 		if len(routes) == 0 {
 			break
 		}
-		copies, err := readCopies(ctx, f.view, routes, []eventstore.MessageID{}, 0, maxFlowMessages)
+		copies, err := readCopies(ctx, f.view, routes, []domain.MessageID{}, 0, maxFlowMessages)
 		if err != nil {
 			return nil, err
 		}
@@ -92,7 +93,7 @@ func (f *family) readDepartures(ctx context.Context, list []record.Creation) (no
 			unread = append(unread, b)
 		}
 	}
-	others := family{view: f.view, members: map[eventstore.MessageID]*lineageNode{}}
+	others := family{view: f.view, members: map[domain.MessageID]*lineageNode{}}
 	for some := range slices.Chunk(others.addMembers(unread), request.DefaultLimit) {
 		if err := others.readEvents(ctx, some); err != nil {
 			return nil, err

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
@@ -23,7 +24,7 @@ const (
 // family is a tree of messages that grows generation by generation.
 type family struct {
 	view         *history.View
-	members      map[eventstore.MessageID]*lineageNode
+	members      map[domain.MessageID]*lineageNode
 	capacityLeft int // how many more messages may be added to the tree
 }
 
@@ -31,11 +32,11 @@ type family struct {
 type lineageNode struct {
 	Member
 	creation      record.Creation
-	copyPositions []eventstore.Position // events that made copies of the member
-	lastPosition  eventstore.Position   // position of the last event read, which may be beyond Events
+	copyPositions []domain.Position // events that made copies of the member
+	lastPosition  domain.Position   // position of the last event read, which may be beyond Events
 	copies        []*lineageNode
 
-	correctionID eventstore.MessageID // the message that replaces this dead letter, or 0
+	correctionID domain.MessageID // the message that replaces this dead letter, or 0
 
 	currentState record.Message // the message's state after the events read so far
 	changedAt    time.Time      // when its state changed last
@@ -56,7 +57,7 @@ func (r *lineageNode) walk(depth int, visit func(Member)) {
 
 // addWithDescendants adds the given messages to the lineage tree, and then their copies, recursively. The given messages may descend
 // from each other. after is a paging cursor for the last of them: only its copies with higher IDs are added.
-func (f *family) addWithDescendants(ctx context.Context, first []record.Creation, after eventstore.MessageID) error {
+func (f *family) addWithDescendants(ctx context.Context, first []record.Creation, after domain.MessageID) error {
 	generation := first
 	for depth := 0; len(generation) > 0; depth++ {
 		entered := f.addMembers(generation)
@@ -179,8 +180,8 @@ func (r *lineageNode) buildHistory(events []history.FamilyEvent, limit int) {
 
 // readNewCopies returns the members' copies that are not yet in the family, up to its size limit. A member gets a cursor if
 // some of its copies may be missing.
-func (f *family) readNewCopies(ctx context.Context, of []*lineageNode, after eventstore.MessageID) ([]record.Creation, error) {
-	var parents []eventstore.MessageID
+func (f *family) readNewCopies(ctx context.Context, of []*lineageNode, after domain.MessageID) ([]record.Creation, error) {
+	var parents []domain.MessageID
 	var routes []routedEventRef
 	for _, r := range of {
 		for _, position := range r.copyPositions {
@@ -191,7 +192,7 @@ func (f *family) readNewCopies(ctx context.Context, of []*lineageNode, after eve
 	if len(parents) == 0 {
 		return nil, nil
 	}
-	var known []eventstore.MessageID
+	var known []domain.MessageID
 	for _, r := range of {
 		known = append(known, r.ID)
 	}
@@ -201,7 +202,7 @@ func (f *family) readNewCopies(ctx context.Context, of []*lineageNode, after eve
 	}
 	missing := found[f.capacityLeft].Parent
 	found = found[:f.capacityLeft]
-	last := map[eventstore.MessageID]eventstore.MessageID{}
+	last := map[domain.MessageID]domain.MessageID{}
 	for _, b := range found {
 		last[b.Parent] = b.ID
 	}

@@ -50,15 +50,15 @@ type Flow struct {
 	Truncated bool          // the flow may have messages that no page includes
 	Behind    string        // why the newest effects are missing: "transaction", "projection" or ""
 
-	Missing [][2]eventstore.Position // the gaps of the log since the oldest message that the page shows or names
-	Omitted []spec.Omission          // says so if retention may have dropped messages of the flow
+	Missing [][2]domain.Position // the gaps of the log since the oldest message that the page shows or names
+	Omitted []spec.Omission      // says so if retention may have dropped messages of the flow
 }
 
 // FlowMessage is one message in a Flow, the graph of causes and copies. The embedded Member's Depth, NextCopies and
 // SideCopy are not set.
 type FlowMessage struct {
 	Member
-	CausedBy    []eventstore.MessageID // set for a published message; a copy has a parent instead
+	CausedBy    []domain.MessageID // set for a published message; a copy has a parent instead
 	Attempts    int
 	PublishedAt time.Time  // for a copy, when it was copied
 	DeliveredAt *time.Time // time of the first delivery
@@ -75,7 +75,7 @@ type FlowMessage struct {
 }
 
 // ReadFlow returns a page of the messages that are connected to a message by causes and copies.
-func ReadFlow(ctx context.Context, log *history.Log, id eventstore.MessageID, f FlowFilter) (flow Flow, err error) {
+func ReadFlow(ctx context.Context, log *history.Log, id domain.MessageID, f FlowFilter) (flow Flow, err error) {
 	after, err := f.check()
 	if err != nil {
 		return flow, err
@@ -94,9 +94,9 @@ func ReadFlow(ctx context.Context, log *history.Log, id eventstore.MessageID, f 
 		}
 		oldest := id
 		for _, m := range flow.Messages {
-			oldest = slices.Min(append([]eventstore.MessageID{oldest, m.OriginID}, m.CausedBy...))
+			oldest = slices.Min(append([]domain.MessageID{oldest, m.OriginID}, m.CausedBy...))
 		}
-		gaps, err := v.Gaps(ctx, eventstore.Position(oldest), math.MaxInt64)
+		gaps, err := v.Gaps(ctx, domain.Position(oldest), math.MaxInt64)
 		if err != nil {
 			return err
 		}
@@ -106,7 +106,7 @@ func ReadFlow(ctx context.Context, log *history.Log, id eventstore.MessageID, f 
 		if f.Scope == FlowDescendants {
 			oldest = id
 		}
-		flow.Omitted, err = v.Dropped(ctx, eventstore.Position(oldest), time.Time{})
+		flow.Omitted, err = v.Dropped(ctx, domain.Position(oldest), time.Time{})
 		return err
 	})
 	return flow, stmt.Wrap(err, "read the flow of message %d", id)
@@ -114,7 +114,7 @@ func ReadFlow(ctx context.Context, log *history.Log, id eventstore.MessageID, f 
 
 // findFlowStart looks up the message whose flow is requested. The optional allow callback checks that the caller may access
 // its channel.
-func findFlowStart(ctx context.Context, v *history.View, id eventstore.MessageID, allow func(string) error) (*record.Creation, error) {
+func findFlowStart(ctx context.Context, v *history.View, id domain.MessageID, allow func(string) error) (*record.Creation, error) {
 	b, err := v.RequireCreation(ctx, id)
 	if err == nil && allow != nil {
 		err = allow(b.Channel)
@@ -131,7 +131,7 @@ func (f *FlowFilter) check() (after flowSortKey, err error) {
 		return after, err
 	}
 	m, err := request.ParseKeysetCursor(flowCursorPrefix, f.Cursor)
-	after.id = eventstore.MessageID(m.SortNumber)
+	after.id = domain.MessageID(m.SortNumber)
 	_, _ = fmt.Sscanf(m.SortText, "%d.%d", &after.branch, &after.generation) // the comparison below detects a parse error
 	if err != nil || after.id < 1 || after.branch < 0 || after.generation < 0 || after.cursor() != f.Cursor {
 		return after, request.InvalidField("cursor", "must be the nextCursor of an earlier page")
@@ -148,7 +148,7 @@ type flowSortKey struct {
 	// descendants of its parents, branch 3 those of its grandparents, and so on.
 	branch     int
 	generation int // distance in generations from the start of the message's branch of the flow
-	id         eventstore.MessageID
+	id         domain.MessageID
 }
 
 func (p flowSortKey) sortsAfter(other flowSortKey) bool {

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
@@ -34,7 +35,7 @@ type FlowProgress struct {
 
 // FlowStep is a message that its queue, or a replication point of its stream, has not finished.
 type FlowStep struct {
-	ID      eventstore.MessageID
+	ID      domain.MessageID
 	Channel string
 	Point   string
 	Status  string
@@ -44,9 +45,9 @@ type FlowStep struct {
 	Forwarded *Forwarded // set if it has failed, and its queue has moved it to an error queue
 
 	// These say what keeps a ready message from its consumers.
-	Behind      eventstore.MessageID // an earlier message of its FIFO key that is delayed or in flight
-	BehindUntil *time.Time           // when that message is due; nil if it is in flight
-	Paused      string               // why the queue is paused
+	Behind      domain.MessageID // an earlier message of its FIFO key that is delayed or in flight
+	BehindUntil *time.Time       // when that message is due; nil if it is in flight
+	Paused      string           // why the queue is paused
 
 	pointWillRetry bool // the replication point will try the message again
 }
@@ -56,12 +57,12 @@ func (p *FlowProgress) onlyDelayedStepsLeft() bool {
 }
 
 // ConfirmedProgress reports the unfinished work of a message and its descendants, with or without replication points.
-func ConfirmedProgress(ctx context.Context, log *history.Log, id eventstore.MessageID, allow func(string) error, points bool) (FlowProgress, error) {
+func ConfirmedProgress(ctx context.Context, log *history.Log, id domain.MessageID, allow func(string) error, points bool) (FlowProgress, error) {
 	progress, found, err := flowProgress(ctx, log, id, allow, points)
 	if err == nil && progress.onlyDelayedStepsLeft() {
 		// Traversing the descendants takes several snapshots, so it can see a handler's ack or commit but miss what the
 		// handler published before it. A second traversal starts after all those acks, and so sees everything.
-		var foundAgain map[eventstore.MessageID]bool
+		var foundAgain map[domain.MessageID]bool
 		progress, foundAgain, err = flowProgress(ctx, log, id, allow, points)
 		progress.Unconfirmed = progress.Unconfirmed || !maps.Equal(found, foundAgain)
 	}
@@ -70,8 +71,8 @@ func ConfirmedProgress(ctx context.Context, log *history.Log, id eventstore.Mess
 
 // flowProgress walks the descendants once, and returns their ids too.
 func flowProgress(
-	ctx context.Context, log *history.Log, id eventstore.MessageID, allow func(string) error, points bool,
-) (progress FlowProgress, found map[eventstore.MessageID]bool, err error) {
+	ctx context.Context, log *history.Log, id domain.MessageID, allow func(string) error, points bool,
+) (progress FlowProgress, found map[domain.MessageID]bool, err error) {
 	var streamed []record.Creation
 	ready := map[int]*record.Creation{} // by the index of its step
 	err = log.ReadOnPrimary(ctx, func(v *history.View) error {
@@ -145,8 +146,8 @@ func (w *flowWalk) descendants(ctx context.Context, start *record.Creation) ([]*
 // withoutSpentCopies leaves out the copies of a failure that stayed in other error queues when one was returned, because the
 // returned message decides. Parents must precede their copies.
 func withoutSpentCopies(members []*lineageNode) (deciding []*lineageNode) {
-	returned := map[eventstore.MessageID]*Forwarded{}
-	spent := map[eventstore.MessageID]bool{}
+	returned := map[domain.MessageID]*Forwarded{}
+	spent := map[domain.MessageID]bool{}
 	for _, r := range members {
 		if parent := returned[r.ParentID]; spent[r.ParentID] || parent != nil && r.isSideCopy(parent) {
 			spent[r.ID] = true

@@ -5,7 +5,7 @@ import (
 	"context"
 	"slices"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 	"leat/queries/internal/request"
@@ -26,9 +26,9 @@ type flowWalk struct {
 	after    flowSortKey
 	pageKeys []flowSortKey // this page's messages, plus one extra if there is a next page
 
-	visited            map[eventstore.MessageID]bool             // messages already placed in the flow
-	creationByID       map[eventstore.MessageID]*record.Creation // cache of message lookups; nil for a message that the history lacks
-	generationCount    int                                       // number of generations descended so far
+	visited            map[domain.MessageID]bool             // messages already placed in the flow
+	creationByID       map[domain.MessageID]*record.Creation // cache of message lookups; nil for a message that the history lacks
+	generationCount    int                                   // number of generations descended so far
 	findCausedMessages causedMessageFinder
 	truncated          bool
 	causesIndexLags    bool // the index of causes lags behind the log, so findCausedMessages may miss messages
@@ -37,8 +37,8 @@ type flowWalk struct {
 
 func newFlowWalk(v *history.View, f FlowFilter, after flowSortKey) *flowWalk {
 	return &flowWalk{
-		family: family{view: v, members: map[eventstore.MessageID]*lineageNode{}, capacityLeft: maxFlowMessages}, filter: f, after: after,
-		visited: map[eventstore.MessageID]bool{}, creationByID: map[eventstore.MessageID]*record.Creation{},
+		family: family{view: v, members: map[domain.MessageID]*lineageNode{}, capacityLeft: maxFlowMessages}, filter: f, after: after,
+		visited: map[domain.MessageID]bool{}, creationByID: map[domain.MessageID]*record.Creation{},
 	}
 }
 
@@ -57,7 +57,7 @@ func (w *flowWalk) readPage(ctx context.Context, start *record.Creation) (flow F
 		w.pageKeys = w.pageKeys[:w.filter.Limit]
 		flow.Next = w.pageKeys[len(w.pageKeys)-1].cursor()
 	}
-	ids := make([]eventstore.MessageID, len(w.pageKeys))
+	ids := make([]domain.MessageID, len(w.pageKeys))
 	for i, p := range w.pageKeys {
 		ids[i] = p.id
 	}
@@ -84,8 +84,8 @@ func (w *flowWalk) readPage(ctx context.Context, start *record.Creation) (flow F
 func (w *flowWalk) isPageFull() bool { return len(w.pageKeys) > w.filter.Limit }
 
 // addAncestors adds the message and its ancestors, and returns them by generation.
-func (w *flowWalk) addAncestors(ctx context.Context, id eventstore.MessageID) (line [][]eventstore.MessageID, err error) {
-	for ids := []eventstore.MessageID{id}; len(ids) > 0; {
+func (w *flowWalk) addAncestors(ctx context.Context, id domain.MessageID) (line [][]domain.MessageID, err error) {
+	for ids := []domain.MessageID{id}; len(ids) > 0; {
 		if err := w.addGeneration(ctx, flowSortKey{generation: len(line)}, ids); err != nil {
 			return nil, err
 		}
@@ -97,7 +97,7 @@ func (w *flowWalk) addAncestors(ctx context.Context, id eventstore.MessageID) (l
 		if err != nil {
 			return nil, err
 		}
-		var parents []eventstore.MessageID
+		var parents []domain.MessageID
 		for _, b := range begun {
 			parents = append(append(parents, b.Parent), b.CausedBy...)
 		}
@@ -110,7 +110,7 @@ func (w *flowWalk) addAncestors(ctx context.Context, id eventstore.MessageID) (l
 
 // addDescendants adds the requested message's descendants to the flow. If the scope is FlowAll, it then adds the other
 // descendants of its ancestors, starting with its parents.
-func (w *flowWalk) addDescendants(ctx context.Context, line [][]eventstore.MessageID) error {
+func (w *flowWalk) addDescendants(ctx context.Context, line [][]domain.MessageID) error {
 	effectsOf, complete, err := newCausedMessageFinder(ctx, w.view)
 	if err != nil {
 		return err
@@ -129,7 +129,7 @@ func (w *flowWalk) addDescendants(ctx context.Context, line [][]eventstore.Messa
 }
 
 // addDescendantBranch adds the descendants of the given messages to the flow as one branch, a generation at a time.
-func (w *flowWalk) addDescendantBranch(ctx context.Context, branch int, ids []eventstore.MessageID) (err error) {
+func (w *flowWalk) addDescendantBranch(ctx context.Context, branch int, ids []domain.MessageID) (err error) {
 	for at := (flowSortKey{branch: branch, generation: 1}); !w.isPageFull() && !w.limitReached; at.generation++ {
 		if ids, err = w.children(ctx, ids, w.rowLimit(at)); err != nil {
 			return err
@@ -162,7 +162,7 @@ func (w *flowWalk) rowLimit(generation flowSortKey) int {
 
 // children returns the direct descendants of the given messages: their copies, their corrections, and the messages they
 // caused. The effects argument limits the number of caused messages.
-func (w *flowWalk) children(ctx context.Context, ids []eventstore.MessageID, effects int) ([]eventstore.MessageID, error) {
+func (w *flowWalk) children(ctx context.Context, ids []domain.MessageID, effects int) ([]domain.MessageID, error) {
 	members, err := w.loadNodes(ctx, ids)
 	if err != nil {
 		return nil, err
@@ -186,15 +186,15 @@ func (w *flowWalk) children(ctx context.Context, ids []eventstore.MessageID, eff
 
 // unvisited returns, in ascending order, the nonzero IDs that are not yet in the flow. The room argument limits their
 // number, and cut reports whether any were omitted.
-func (w *flowWalk) unvisited(ids []eventstore.MessageID, room int) (_ []eventstore.MessageID, cut bool) {
+func (w *flowWalk) unvisited(ids []domain.MessageID, room int) (_ []domain.MessageID, cut bool) {
 	slices.Sort(ids)
-	ids = slices.DeleteFunc(slices.Compact(ids), func(id eventstore.MessageID) bool { return id == 0 || w.visited[id] })
+	ids = slices.DeleteFunc(slices.Compact(ids), func(id domain.MessageID) bool { return id == 0 || w.visited[id] })
 	return ids[:min(len(ids), room)], len(ids) > room
 }
 
 // addGeneration marks one generation of messages as found, and appends to the page those that sort after the pagination cursor.
-func (w *flowWalk) addGeneration(ctx context.Context, at flowSortKey, ids []eventstore.MessageID) error {
-	var later []eventstore.MessageID
+func (w *flowWalk) addGeneration(ctx context.Context, at flowSortKey, ids []domain.MessageID) error {
+	var later []domain.MessageID
 	for _, at.id = range ids {
 		w.visited[at.id] = true
 		if at.sortsAfter(w.after) {
@@ -217,7 +217,7 @@ func (w *flowWalk) addGeneration(ctx context.Context, at flowSortKey, ids []even
 }
 
 // filterVisible returns the messages that pass FlowFilter.Visible.
-func (w *flowWalk) filterVisible(ctx context.Context, ids []eventstore.MessageID) (visible []eventstore.MessageID, err error) {
+func (w *flowWalk) filterVisible(ctx context.Context, ids []domain.MessageID) (visible []domain.MessageID, err error) {
 	if w.filter.Visible == nil {
 		return ids, nil
 	}
@@ -231,8 +231,8 @@ func (w *flowWalk) filterVisible(ctx context.Context, ids []eventstore.MessageID
 }
 
 // loadCreations looks up how each message entered its channel. It keeps their order, and omits those that the history lacks.
-func (w *flowWalk) loadCreations(ctx context.Context, ids []eventstore.MessageID) (begun []record.Creation, err error) {
-	var unread []eventstore.MessageID
+func (w *flowWalk) loadCreations(ctx context.Context, ids []domain.MessageID) (begun []record.Creation, err error) {
+	var unread []domain.MessageID
 	for _, id := range ids {
 		if _, known := w.creationByID[id]; !known {
 			w.creationByID[id] = nil
@@ -257,7 +257,7 @@ func (w *flowWalk) loadCreations(ctx context.Context, ids []eventstore.MessageID
 }
 
 // loadNodes returns the messages with the given IDs, loading the event history of any that are not yet cached.
-func (w *flowWalk) loadNodes(ctx context.Context, ids []eventstore.MessageID) (members []*lineageNode, err error) {
+func (w *flowWalk) loadNodes(ctx context.Context, ids []domain.MessageID) (members []*lineageNode, err error) {
 	begun, err := w.loadCreations(ctx, ids)
 	if err != nil {
 		return nil, err

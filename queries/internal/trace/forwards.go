@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/forwarding"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
@@ -25,7 +25,7 @@ type Forwarded struct {
 	Error   string   // the error class and text that its last consumer gave
 	To      []string // the queues and streams that got a copy, sorted
 
-	carriers []eventstore.MessageID // the copies in which the message lives on; none if it has failed
+	carriers []domain.MessageID // the copies in which the message lives on; none if it has failed
 }
 
 // isSideCopy reports whether a message is a dead-letter copy that does not carry its parent on, such as one for a logger.
@@ -58,7 +58,7 @@ func (f *family) judgeForwards(ctx context.Context, members []*lineageNode) erro
 type forwardJudge struct {
 	moves   moves
 	rules   forwarding.Rules
-	parents map[eventstore.MessageID]record.Creation // of the dead-letter copies that have expired
+	parents map[domain.MessageID]record.Creation // of the dead-letter copies that have expired
 }
 
 func (j *forwardJudge) readRules(ctx context.Context, v *history.View, forwarded []*lineageNode) error {
@@ -80,7 +80,7 @@ func (j *forwardJudge) readRules(ctx context.Context, v *history.View, forwarded
 
 // readParents finds out where the messages came from that may have been waiting in a retry loop.
 func (j *forwardJudge) readParents(ctx context.Context, v *history.View, forwarded []*lineageNode) error {
-	var ids []eventstore.MessageID
+	var ids []domain.MessageID
 	for _, r := range forwarded {
 		if r.Cause == record.CauseDeadLetter && r.departure.hasExpired() {
 			ids = append(ids, r.ParentID)
@@ -90,7 +90,7 @@ func (j *forwardJudge) readParents(ctx context.Context, v *history.View, forward
 		return nil
 	}
 	parents, err := v.Creations(ctx, ids)
-	j.parents = map[eventstore.MessageID]record.Creation{}
+	j.parents = map[domain.MessageID]record.Creation{}
 	for _, b := range parents {
 		j.parents[b.ID] = b
 	}
@@ -116,7 +116,7 @@ func (j *forwardJudge) forward(r, c *lineageNode) forwarding.Forward {
 // archive knows.
 func (j *forwardJudge) judge(r *lineageNode) *Forwarded {
 	var to []string
-	copies := map[string][]eventstore.MessageID{} // by their outcome
+	copies := map[string][]domain.MessageID{} // by their outcome
 	for _, c := range j.moves[r.ID] {
 		to = append(to, c.Channel)
 		outcome := j.outcomeOf(r, c)

@@ -16,25 +16,25 @@ import (
 
 // Lineage is a family of messages: a published message, its copies and corrections, and theirs.
 type Lineage struct {
-	MessageID eventstore.MessageID // the message that was asked for
-	OriginID  eventstore.MessageID
+	MessageID domain.MessageID // the message that was asked for
+	OriginID  domain.MessageID
 	Members   []Member // each after its parent; copies are in the order of their ids
 	Truncated bool     // parts were left out; members have the cursors to read them
 	// PointFailures lists the replication points that are retrying a member, have parked it, or have stopped at or before
 	// it. It is filled only if the filter asks for it.
 	PointFailures []FlowStep
-	ForeignCauses *domain.ForeignCauses    // of the origin
-	Missing       [][2]eventstore.Position // the gaps of the log since the origin, whose events and copies are lost
-	Omitted       []spec.Omission          // says so if retention may have dropped relatives or events
+	ForeignCauses *domain.ForeignCauses // of the origin
+	Missing       [][2]domain.Position  // the gaps of the log since the origin, whose events and copies are lost
+	Omitted       []spec.Omission       // says so if retention may have dropped relatives or events
 }
 
 // Member is one message in a lineage: the original, a copy or a correction.
 type Member struct {
-	ID         eventstore.MessageID
-	OriginID   eventstore.MessageID // the original message that stores the payload; a correction stores its own
-	ParentID   eventstore.MessageID // 0 for the origin
-	Depth      int                  // 0 for the origin
-	Cause      string               // why it was created: link, dead_letter, redrive, republish or correction
+	ID         domain.MessageID
+	OriginID   domain.MessageID // the original message that stores the payload; a correction stores its own
+	ParentID   domain.MessageID // 0 for the origin
+	Depth      int              // 0 for the origin
+	Cause      string           // why it was created: link, dead_letter, redrive, republish or correction
 	Channel    string
 	RoutingKey string
 	State      record.State   // "" if events were left out
@@ -58,7 +58,7 @@ type LineageFilter struct {
 }
 
 // ReadLineage returns the family of a message, starting at its origin.
-func ReadLineage(ctx context.Context, log *history.Log, id eventstore.MessageID, f LineageFilter) (Lineage, error) {
+func ReadLineage(ctx context.Context, log *history.Log, id domain.MessageID, f LineageFilter) (Lineage, error) {
 	after, limit, err := request.ParsePageParams(f.Cursor, f.Limit)
 	if err != nil {
 		return Lineage{}, err
@@ -78,10 +78,10 @@ func ReadLineage(ctx context.Context, log *history.Log, id eventstore.MessageID,
 			// as truncated.
 			l = Lineage{MessageID: id, OriginID: path[len(path)-1].Origin, Truncated: path[len(path)-1].Parent != 0}
 			slices.Reverse(path)
-			streamed, err = fillLineageMembers(ctx, v, &l, path, eventstore.MessageID(after), limit)
+			streamed, err = fillLineageMembers(ctx, v, &l, path, domain.MessageID(after), limit)
 		}
 		if err == nil {
-			l.Missing, err = v.Gaps(ctx, eventstore.Position(l.OriginID), math.MaxInt64)
+			l.Missing, err = v.Gaps(ctx, domain.Position(l.OriginID), math.MaxInt64)
 		}
 		if err == nil && l.mayLackEvents() {
 			l.Omitted, err = v.DroppedSince(ctx, l.OriginID)
@@ -114,12 +114,12 @@ func (l *Lineage) mayLackEvents() bool {
 }
 
 // fillLineageMembers fills in the members of a lineage, and returns those that have entered a stream.
-func fillLineageMembers(ctx context.Context, v *history.View, l *Lineage, path []record.Creation, after eventstore.MessageID, limit int) (streamed []record.Creation, err error) {
+func fillLineageMembers(ctx context.Context, v *history.View, l *Lineage, path []record.Creation, after domain.MessageID, limit int) (streamed []record.Creation, err error) {
 	depth := 0
 	if after != 0 {
 		depth = len(path) - 1
 	}
-	f := &family{view: v, members: map[eventstore.MessageID]*lineageNode{}, capacityLeft: limit}
+	f := &family{view: v, members: map[domain.MessageID]*lineageNode{}, capacityLeft: limit}
 	if err := f.addWithDescendants(ctx, path[depth:], after); err != nil {
 		return nil, err
 	}
@@ -145,7 +145,7 @@ func failedPointSteps(ctx context.Context, db *history.Database, streamed []reco
 }
 
 // ReadFamilyHistory returns a lineage, and completes its truncated histories with up to more events.
-func ReadFamilyHistory(ctx context.Context, log *history.Log, id eventstore.MessageID, more int) (Lineage, error) {
+func ReadFamilyHistory(ctx context.Context, log *history.Log, id domain.MessageID, more int) (Lineage, error) {
 	l, err := ReadLineage(ctx, log, id, LineageFilter{Limit: request.MaxLimit})
 	if err != nil || !l.Truncated {
 		return l, err

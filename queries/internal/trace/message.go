@@ -5,7 +5,7 @@ import (
 	"math"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
@@ -15,20 +15,20 @@ import (
 
 // MessageSource is a history.View, or a history.Page that has loaded many messages in advance.
 type MessageSource interface {
-	RequireCreation(ctx context.Context, id eventstore.MessageID) (*record.Creation, error)
+	RequireCreation(ctx context.Context, id domain.MessageID) (*record.Creation, error)
 	EachEvent(ctx context.Context, b *record.Creation, visit func(record.Event) (more bool)) error
 	FillContent(ctx context.Context, b *record.Creation, m *record.Message) (now time.Time, err error)
 	ReadCurrentState(read func(*history.Database) error) error
 }
 
 // ReplayMessage returns a message at a moment, or now if asOf is nil. visit, if not nil, gets each event that it applies.
-func ReplayMessage(ctx context.Context, v MessageSource, id eventstore.MessageID, asOf *history.Moment, visit func(record.Event)) (record.Message, error) {
+func ReplayMessage(ctx context.Context, v MessageSource, id domain.MessageID, asOf *history.Moment, visit func(record.Event)) (record.Message, error) {
 	b, err := v.RequireCreation(ctx, id)
 	if err != nil {
 		return record.Message{}, err
 	}
 	if asOf != nil && b.Position > asOf.Position {
-		return record.Message{}, eventstore.NewError(eventstore.MessageNotFound, "There was no message %d at position %d.", id, asOf.Position)
+		return record.Message{}, domain.NewError(domain.MessageNotFound, "There was no message %d at position %d.", id, asOf.Position)
 	}
 	if asOf != nil {
 		if err := v.ReadCurrentState(func(db *history.Database) error { return rewindTo(ctx, db, b, *asOf) }); err != nil {
@@ -62,10 +62,10 @@ func ReplayMessage(ctx context.Context, v MessageSource, id eventstore.MessageID
 
 // History is a page of the events of a message.
 type History struct {
-	OriginID eventstore.MessageID
+	OriginID domain.MessageID
 	Events   []record.Event
-	Missing  [][2]eventstore.Position // the gaps of the log since the message was created
-	Omitted  []spec.Omission          // says so if the archive could not be read
+	Missing  [][2]domain.Position // the gaps of the log since the message was created
+	Omitted  []spec.Omission      // says so if the archive could not be read
 }
 
 // HistoryFilter selects a page of a history.
@@ -75,7 +75,7 @@ type HistoryFilter struct {
 }
 
 // ReadHistory returns a page of the events that name a message, and the cursor of the next page.
-func ReadHistory(ctx context.Context, log *history.Log, id eventstore.MessageID, f HistoryFilter) (h History, next string, err error) {
+func ReadHistory(ctx context.Context, log *history.Log, id domain.MessageID, f HistoryFilter) (h History, next string, err error) {
 	after, limit, err := request.ParsePageParams(f.Cursor, f.Limit)
 	if err != nil {
 		return h, "", err
@@ -91,7 +91,7 @@ func ReadHistory(ctx context.Context, log *history.Log, id eventstore.MessageID,
 			}
 		}
 		if err == nil {
-			h.Missing, err = v.Gaps(ctx, eventstore.Position(id), math.MaxInt64)
+			h.Missing, err = v.Gaps(ctx, domain.Position(id), math.MaxInt64)
 		}
 		h.Omitted = v.Omitted()
 		return err

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 	"leat/queries/internal/stmt"
@@ -43,7 +44,7 @@ order by a.position`
 func livePauses(ctx context.Context, db *history.Database, list []record.Creation) ([][]pauseStateEvent, error) {
 	_, ids, _ := record.MessageParameters(list)
 	all, err := stmt.Collect(ctx, db.Pool, scanPauseStateEvent, pausesSQL, slices.Compact(slices.Sorted(slices.Values(ids))))
-	channels := map[eventstore.ChannelID][]pauseStateEvent{}
+	channels := map[domain.ChannelID][]pauseStateEvent{}
 	for _, e := range all {
 		channels[e.ChannelID] = append(channels[e.ChannelID], e)
 	}
@@ -71,7 +72,7 @@ func prependArchivedPauses(a *history.Archive, list []record.Creation, pauses []
 			}
 			if e.Position <= a.End && json.Unmarshal(e.Data, &data) == nil && data.Paused != nil {
 				shown := eventstore.Event{
-					Position: e.Position, At: e.At, Kind: eventstore.Kind(e.Kind), Actor: e.Actor,
+					Position: e.Position, At: e.At, Kind: domain.Kind(e.Kind), Actor: e.Actor,
 					Data: record.JSONBObject{"paused": record.ParseJSONBObject(e.Data)["paused"]}.Marshal(),
 				}
 				earlier = append(earlier, pauseStateEvent{record.Event{Event: shown}, *data.Paused})
@@ -86,7 +87,7 @@ func prependArchivedPauses(a *history.Archive, list []record.Creation, pauses []
 // events delay messages but do not list their IDs, so they need a separate lookup.
 func (f *family) addPauses(ctx context.Context) error {
 	var queued []record.Creation
-	oldest := eventstore.MessageID(history.Infinity)
+	oldest := domain.MessageID(history.Infinity)
 	for _, r := range f.members {
 		if !r.creation.InExchangeOrStream() {
 			queued = append(queued, r.creation)
@@ -136,7 +137,7 @@ func pauseChanges(all []pauseStateEvent) (list []pauseStateEvent) {
 // addPauses adds to a message's history the events that paused or resumed its queue while it was there, and any pause
 // already in effect when it arrived. pauses must be in order.
 func (r *lineageNode) addPauses(pauses []pauseStateEvent) {
-	begin, end := eventstore.Position(r.ID), eventstore.Position(math.MaxInt64)
+	begin, end := domain.Position(r.ID), domain.Position(math.MaxInt64)
 	switch r.State {
 	case record.Ready, record.Delayed, record.InFlight:
 	default:

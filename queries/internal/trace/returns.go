@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries/internal/record"
 )
 
@@ -40,7 +40,7 @@ func (f *family) describeReturns(ctx context.Context, members []*lineageNode) er
 // readRedrivenParents returns the dead-letter copies from which an operator has made the members. Only their events mark a return.
 func (f *family) readRedrivenParents(ctx context.Context, members []*lineageNode) ([]*lineageNode, error) {
 	var parents []record.Creation
-	var unread []eventstore.MessageID
+	var unread []domain.MessageID
 	for _, r := range members {
 		if r.Cause != record.CauseRedrive {
 			continue

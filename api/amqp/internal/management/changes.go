@@ -16,7 +16,7 @@ import (
 	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/eventstore/spec"
 )
@@ -42,7 +42,7 @@ func (c *call) readBody() ([]byte, error) {
 	if err != nil {
 		return nil, invalidRequestError("The body is incomplete: %v.", err)
 	} else if len(body) > maxBodyBytes {
-		return nil, eventstore.NewError(eventstore.PayloadTooLarge, "The body has more than %d MiB.", maxBodyBytes>>20)
+		return nil, domain.NewError(domain.PayloadTooLarge, "The body has more than %d MiB.", maxBodyBytes>>20)
 	}
 	return body, c.memoryAccount.Take(strict.YAMLCost(body))
 }
@@ -131,7 +131,7 @@ func (c *call) deleteVHost() (any, error) {
 	// Delete the virtual host a second time: its connections were still open during the first deletion, and may have
 	// declared something since.
 	err := c.Commands.DeleteVHost(c.r.Context(), c.configureRequest(), c.vhost)
-	if errors.Is(err, &eventstore.Error{Code: eventstore.NotFound}) {
+	if errors.Is(err, &domain.Error{Code: domain.NotFound}) {
 		err = nil
 	}
 	return nil, err

@@ -22,6 +22,7 @@ import (
 	"leat/api/internal/budget"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -188,7 +189,7 @@ func (c *call) errorResponse(err error) object {
 		c.Logger.ErrorContext(c.r.Context(), "a management request failed", "route", c.r.Pattern, "error", err)
 	}
 	c.w.Header().Set("Content-Type", api.ContentProblem)
-	if problem.Code == eventstore.DatabaseUnavailable {
+	if problem.Code == domain.DatabaseUnavailable {
 		c.w.Header().Set("Connection", "close") // a new connection may reach a broker that has its database
 	}
 	name := string(problem.Code)
@@ -209,11 +210,11 @@ func mergeStructFields(fields any, o object) object {
 }
 
 func notFoundError(name string) error {
-	return eventstore.NewError(eventstore.NotFound, "There is no %.300q.", name)
+	return domain.NewError(domain.NotFound, "There is no %.300q.", name)
 }
 
 func invalidRequestError(format string, args ...any) error {
-	return eventstore.NewError(eventstore.InvalidRequest, format, args...)
+	return domain.NewError(domain.InvalidRequest, format, args...)
 }
 
 func (c *call) matchesVHost(vhost string) bool { return c.vhost == "" || c.vhost == vhost }

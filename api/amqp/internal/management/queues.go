@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/priority"
 	"leat/eventstore/spec"
 	"leat/queries"
@@ -141,7 +141,7 @@ func (c *call) readChannels(ctx context.Context, name string) (channels []querie
 		return page.Channels, "", err
 	}
 	found, err := c.Commands.Resolve(ctx, rabbitmq.Address{VHost: c.vhost, Name: name})
-	if errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound}) {
+	if errors.Is(err, &domain.Error{Code: domain.ChannelNotFound}) {
 		err = notFoundError(name) // the same error as for a queue hidden from the user
 	}
 	if err != nil {

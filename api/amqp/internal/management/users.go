@@ -10,7 +10,7 @@ import (
 	"leat/api"
 	"leat/commands"
 	"leat/commands/rabbitmq"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -49,7 +49,7 @@ func (c *call) putUser() (any, error) {
 	}
 	defer c.refreshAccess()
 	user, err := c.Queries.User(ctx, c.nameInPath)
-	if errors.Is(err, &eventstore.Error{Code: eventstore.UserNotFound}) {
+	if errors.Is(err, &domain.Error{Code: domain.UserNotFound}) {
 		c.responseStatus = http.StatusCreated
 		_, err = c.Commands.CreateUser(ctx, c.actor(), commands.UserSpec{Name: c.nameInPath, Role: role, Password: r.Password})
 		return nil, toBadRequest(err)
@@ -71,7 +71,7 @@ func (c *call) putUser() (any, error) {
 
 // toBadRequest maps a validation error to status 400, as RabbitMQ does.
 func toBadRequest(err error) error {
-	if errors.Is(err, &eventstore.Error{Code: eventstore.InvalidField}) {
+	if errors.Is(err, &domain.Error{Code: domain.InvalidField}) {
 		problem, _ := api.ProblemOf(err)
 		return invalidRequestError("%s", problem.Detail)
 	}

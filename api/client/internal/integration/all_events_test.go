@@ -15,7 +15,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // CopyEvents writes complete lines without heartbeats, whatever parts the response arrives
@@ -146,7 +146,7 @@ func TestCopyEventsFollows(t *testing.T) {
 	defer cancel()
 	_, err := c.DeclareChannel(ctx, "a", api.ChannelSpec{})
 	require.NoError(t, err)
-	seen := make(chan eventstore.Position)
+	seen := make(chan domain.Position)
 	done := make(chan error, 1)
 	go func() {
 		for e, err := range c.StreamEvents(ctx, client.EventsFilter{Follow: true}) {

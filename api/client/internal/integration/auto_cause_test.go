@@ -9,7 +9,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestNoAutoCauseKeepsNamedCauses(t *testing.T) {
@@ -34,5 +34,5 @@ func TestNoAutoCauseKeepsNamedCauses(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, effects, 2)
 	require.Empty(t, effects[0].CausedBy)
-	require.Equal(t, []eventstore.MessageID{order.MessageID}, effects[1].CausedBy)
+	require.Equal(t, []domain.MessageID{order.MessageID}, effects[1].CausedBy)
 }

@@ -21,6 +21,7 @@ import (
 	"leat/api/client"
 	"leat/api/server"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -88,9 +89,9 @@ func TestEverything(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 1, recovered.Recovered)
 	require.Equal(t, 2, steps)
-	gone, err := c.PurgeDeadLetters(ctx, "q", api.PurgeDeadLettersRequest{IDs: []eventstore.MessageID{deliveries[1].MessageID}}, nil)
+	gone, err := c.PurgeDeadLetters(ctx, "q", api.PurgeDeadLettersRequest{IDs: []domain.MessageID{deliveries[1].MessageID}}, nil)
 	require.NoError(t, err)
-	require.Equal(t, eventstore.MessageNotDead, gone.Failed[0].Code)
+	require.Equal(t, domain.MessageNotDead, gone.Failed[0].Code)
 
 	purged, err := c.Purge(ctx, "q")
 	require.NoError(t, err)
@@ -106,7 +107,7 @@ func TestEverything(t *testing.T) {
 }
 
 // read calls the methods that read the log.
-func read(t *testing.T, c *client.Client, id eventstore.MessageID) {
+func read(t *testing.T, c *client.Client, id domain.MessageID) {
 	t.Helper()
 	ctx := t.Context()
 	message, err := c.Message(ctx, id)
@@ -115,7 +116,7 @@ func read(t *testing.T, c *client.Client, id eventstore.MessageID) {
 	history, err := c.History(ctx, id)
 	require.NoError(t, err)
 	require.Len(t, history, 3)
-	filter := client.EventsFilter{Channel: "q", Kinds: []eventstore.Kind{eventstore.MessagePublished}, Limit: 2}
+	filter := client.EventsFilter{Channel: "q", Kinds: []domain.Kind{eventstore.MessagePublished}, Limit: 2}
 	page, err := c.Events(ctx, filter)
 	require.NoError(t, err)
 	require.Len(t, page.Events, 2)
@@ -132,7 +133,7 @@ func read(t *testing.T, c *client.Client, id eventstore.MessageID) {
 	for _, err := range c.StreamEvents(ctx, client.EventsFilter{Channel: "nope"}) {
 		p, ok := errors.AsType[*api.Problem](err)
 		require.True(t, ok)
-		require.Equal(t, eventstore.ChannelNotFound, p.Code)
+		require.Equal(t, domain.ChannelNotFound, p.Code)
 	}
 }
 
@@ -163,7 +164,7 @@ func TestProblem(t *testing.T) {
 	_, err := c.Publish(t.Context(), "a/b", api.Message{Payload: []byte(`1`)})
 	p, ok := errors.AsType[*api.Problem](err)
 	require.True(t, ok, "%v", err)
-	require.Equal(t, eventstore.ChannelNotFound, p.Code)
+	require.Equal(t, domain.ChannelNotFound, p.Code)
 	require.Equal(t, "/v1/channels/a%2Fb/messages", p.Instance)
 }
 
@@ -187,7 +188,7 @@ func TestProblemMidway(t *testing.T) {
 	})
 	p, ok := errors.AsType[*api.Problem](err)
 	require.True(t, ok, "%v", err)
-	require.Equal(t, eventstore.ChannelNotFound, p.Code)
+	require.Equal(t, domain.ChannelNotFound, p.Code)
 
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, address+"/v1/republishes", strings.NewReader(`{"source":"from","target":"other","rate":10}`))
 	require.NoError(t, err)

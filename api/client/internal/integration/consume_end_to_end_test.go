@@ -15,6 +15,7 @@ import (
 	"leat/api/client"
 	"leat/api/internal/servertest"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // work records the deliveries of queue "q" by their payloads, which are numbers.
@@ -23,7 +24,7 @@ type work struct {
 	done    map[int]int       // the attempt that was successful
 	refused map[int]time.Time // the earliest time for the next attempt
 	early   []int             // messages that were redelivered before their retry delay was over
-	ids     map[int]eventstore.MessageID
+	ids     map[int]domain.MessageID
 }
 
 const (
@@ -81,7 +82,7 @@ func TestConsumeWhole(t *testing.T) {
 	ctx := t.Context()
 	_, err := direct.DeclareChannel(ctx, "q", api.ChannelSpec{Policy: api.PolicyPatch{Lease: new(api.Duration(time.Hour))}})
 	require.NoError(t, err)
-	publish := func(from, to int) (first eventstore.MessageID) {
+	publish := func(from, to int) (first domain.MessageID) {
 		var r client.Batch
 		for n := from; n < to; n++ {
 			r.Messages = append(r.Messages, message(n))
@@ -90,7 +91,7 @@ func TestConsumeWhole(t *testing.T) {
 		require.NoError(t, err)
 		return result.Messages[0].MessageID
 	}
-	w := &work{done: map[int]int{}, ids: map[int]eventstore.MessageID{}, refused: map[int]time.Time{}}
+	w := &work{done: map[int]int{}, ids: map[int]domain.MessageID{}, refused: map[int]time.Time{}}
 	stop := consume(t, connect(t, p.url()), client.ConsumeConfig{Concurrency: 4}, w.handle)
 	for from := 1; from < workMessages; from += 50 {
 		publish(from, min(from+50, workMessages))

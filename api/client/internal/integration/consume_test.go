@@ -18,7 +18,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // consume runs a consumer until the test or stop ends it.
@@ -239,7 +239,7 @@ func TestConsumeReconnects(t *testing.T) {
 func TestConsumeSettlesAgain(t *testing.T) {
 	t.Parallel()
 	q, server := newFakeQueue(t, "standard", time.Minute)
-	q.refuse = api.NewProblem(eventstore.DatabaseUnavailable, "away")
+	q.refuse = api.NewProblem(domain.DatabaseUnavailable, "away")
 	q.publish(keys(5)...)
 	var handled atomic.Int64
 	stop := consume(t, connect(t, server.URL), client.ConsumeConfig{}, func(context.Context, api.Delivery) error {

@@ -17,6 +17,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -140,7 +141,7 @@ func (g *group) shared(names ...string) {
 // commits returns, for each partition, the offset recorded by each of its commit events in the log.
 func (g *group) commits() (ends [groupPartitions][]int) {
 	g.Helper()
-	filter := client.EventsFilter{Channel: "s", Kinds: []eventstore.Kind{eventstore.PointCommitted}}
+	filter := client.EventsFilter{Channel: "s", Kinds: []domain.Kind{eventstore.PointCommitted}}
 	for event, err := range g.StreamEvents(g.Context(), filter) {
 		require.NoError(g, err)
 		var data struct{ Positions map[int]int }

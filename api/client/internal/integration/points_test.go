@@ -12,6 +12,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestPoints(t *testing.T) {
@@ -26,7 +27,7 @@ func TestPoints(t *testing.T) {
 	point, err := c.DeclarePoint(ctx, "s", "p", api.PointSpec{From: "earliest", Epoch: stream.Epoch})
 	require.NoError(t, err)
 	require.EqualValues(t, 3, point.Lag)
-	last := eventstore.Offset(1)
+	last := domain.Offset(1)
 	point, err = c.CommitPoint(ctx, "s", "p", api.PointCommit{Epoch: stream.Epoch, Offset: &last})
 	require.NoError(t, err)
 	require.EqualValues(t, 2, point.Next)
@@ -42,7 +43,7 @@ func TestPoints(t *testing.T) {
 	p, ok := errors.AsType[*api.Problem](err)
 	require.True(t, ok, "%v", err)
 	require.NoError(t, c.DeletePoint(ctx, "s", "p"))
-	require.Equal(t, eventstore.CommitBehind, p.Code)
+	require.Equal(t, domain.CommitBehind, p.Code)
 	require.Equal(t, &api.StreamPosition{Epoch: stream.Epoch, Offset: 2}, p.Resume)
 	_, err = c.Point(ctx, "s", "p")
 	require.ErrorContains(t, err, "point_not_found")
@@ -89,7 +90,7 @@ func TestAutomaticCommitsAreFew(t *testing.T) {
 		ended <- c.Subscribe(ctx, "s", client.SubscribeConfig{Point: "p", From: "earliest"},
 			func(context.Context, client.Message) error { handled <- struct{}{}; return nil })
 	}()
-	publish := func() eventstore.MessageID {
+	publish := func() domain.MessageID {
 		published, err := c.Publish(ctx, "s", api.Message{Payload: []byte("1")})
 		require.NoError(t, err)
 		<-handled
@@ -99,7 +100,7 @@ func TestAutomaticCommitsAreFew(t *testing.T) {
 	for range 30 {
 		publish()
 	}
-	commits, err := c.Events(ctx, client.EventsFilter{Kinds: []eventstore.Kind{eventstore.PointCommitted}})
+	commits, err := c.Events(ctx, client.EventsFilter{Kinds: []domain.Kind{eventstore.PointCommitted}})
 	require.NoError(t, err)
 	require.LessOrEqual(t, len(commits.Events), 2+int(time.Since(began).Seconds()))
 

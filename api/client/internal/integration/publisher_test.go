@@ -13,7 +13,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // timeout is the longest wait for an expected event, on a machine with other load.
@@ -79,7 +79,7 @@ func TestPublishersWaitForRoom(t *testing.T) {
 	_, err = c.Publish(t.Context(), "q", message(25))
 	var refused *api.Problem
 	require.ErrorAs(t, err, &refused)
-	require.Equal(t, eventstore.QueueFull, refused.Code)
+	require.Equal(t, domain.QueueFull, refused.Code)
 
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()

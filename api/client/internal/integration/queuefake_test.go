@@ -16,14 +16,14 @@ import (
 	"github.com/coder/websocket"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // fakeQueue is a queue in memory with push consumers.
 type fakeQueue struct {
 	mode  string
 	lease time.Duration
-	log   eventstore.LogID
+	log   domain.LogID
 
 	mu       sync.Mutex
 	messages []*fakeMessage // unsettled messages, in order
@@ -168,7 +168,7 @@ func (q *fakeQueue) push(ctx context.Context, conn *websocket.Conn, prefetch int
 			m.receipt, m.consumer = fmt.Sprintf("%d:%d", q.delivery, m.n+1), conn
 			m.expires = time.Now().Add(q.lease)
 			frame.Deliveries = append(frame.Deliveries, api.Delivery{
-				Receipt: m.receipt, MessageID: eventstore.MessageID(m.n + 1), Channel: "q", RoutingKey: m.key, Attempt: m.attempt,
+				Receipt: m.receipt, MessageID: domain.MessageID(m.n + 1), Channel: "q", RoutingKey: m.key, Attempt: m.attempt,
 				Content: api.NewContent([]byte(strconv.Itoa(m.n)), api.ContentJSON, nil),
 			})
 		}
@@ -208,7 +208,7 @@ func (q *fakeQueue) receive(conn *websocket.Conn, data []byte) {
 		if q.settle(&f, receipt) {
 			reply.Settled++
 		} else {
-			reply.Failed = append(reply.Failed, api.FailedReceipt{Receipt: receipt, Code: eventstore.LeaseLost})
+			reply.Failed = append(reply.Failed, api.FailedReceipt{Receipt: receipt, Code: domain.LeaseLost})
 		}
 	}
 	q.wake()

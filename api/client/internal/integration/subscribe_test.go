@@ -19,7 +19,7 @@ import (
 	"leat/api/client"
 	"leat/api/internal/streamfake"
 	"leat/api/ws"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // river is a test fixture: an in-memory stream, and a client that connects to it through a proxy.
@@ -52,21 +52,21 @@ func newRiver(t *testing.T) *river {
 	return &river{connect(t, p.url()), stream, p}
 }
 
-func subscribeRequest(r *http.Request) eventstore.SubscribeRequest {
+func subscribeRequest(r *http.Request) domain.SubscribeRequest {
 	query := r.URL.Query()
-	request := eventstore.SubscribeRequest{
+	request := domain.SubscribeRequest{
 		Stream: strings.Split(r.URL.Path, "/")[3], Point: query.Get("point"), Member: query.Get("member"), Pattern: query.Get("key"),
 	}
 	request.Window, _ = strconv.Atoi(query.Get("window"))
 	epoch, _ := strconv.Atoi(query.Get("epoch"))
-	request.Start.Epoch = eventstore.Position(epoch)
+	request.Start.Epoch = domain.Position(epoch)
 	switch from := query.Get("from"); from {
 	case "":
 	case "earliest":
-		request.Start.Kind = eventstore.StartEarliest
+		request.Start.Kind = domain.StartEarliest
 	default:
 		n, _ := strconv.Atoi(from)
-		request.Start.Kind, request.Start.Offset = eventstore.StartOffset, eventstore.Offset(n)
+		request.Start.Kind, request.Start.Offset = domain.StartOffset, domain.Offset(n)
 	}
 	return request
 }
@@ -281,9 +281,9 @@ func TestSubscribeHandlerFails(t *testing.T) {
 // one.
 func TestSubscribeEnds(t *testing.T) {
 	t.Parallel()
-	resume := &eventstore.StreamPosition{Epoch: 9, Offset: 3}
-	for _, code := range []eventstore.Code{
-		eventstore.PointTaken, eventstore.EpochChanged, eventstore.OffsetGone, eventstore.PointNotFound, eventstore.ChannelNotFound, eventstore.Internal,
+	resume := &domain.StreamPosition{Epoch: 9, Offset: 3}
+	for _, code := range []domain.Code{
+		domain.PointTaken, domain.EpochChanged, domain.OffsetGone, domain.PointNotFound, domain.ChannelNotFound, domain.Internal,
 	} {
 		t.Run(string(code), func(t *testing.T) {
 			t.Parallel()
@@ -293,7 +293,7 @@ func TestSubscribeEnds(t *testing.T) {
 				done <- r.Subscribe(t.Context(), "s", client.SubscribeConfig{Point: "p", Member: "m"}, func(context.Context, client.Message) error { return nil })
 			}()
 			require.Eventually(t, func() bool { return r.stream.Subscribers() == 1 }, timeout, time.Millisecond)
-			r.stream.End(&eventstore.Error{Code: code, Message: "It is over.", Index: -1, Resume: resume})
+			r.stream.End(&domain.Error{Code: code, Message: "It is over.", Index: -1, Resume: resume})
 			problem, ok := errors.AsType[*api.Problem](<-done)
 			require.True(t, ok)
 			require.Equal(t, code, problem.Code)
@@ -306,7 +306,7 @@ func TestSubscribeEnds(t *testing.T) {
 		err := r.Subscribe(t.Context(), "s", client.SubscribeConfig{From: "7"}, nil)
 		problem, ok := errors.AsType[*api.Problem](err)
 		require.True(t, ok, "%v", err)
-		require.Equal(t, eventstore.OffsetAhead, problem.Code)
+		require.Equal(t, domain.OffsetAhead, problem.Code)
 	})
 	t.Run("nobody there", func(t *testing.T) {
 		t.Parallel()
@@ -323,7 +323,7 @@ func TestSubscribeEnds(t *testing.T) {
 		})
 		for i := range 3 {
 			require.Eventually(t, func() bool { return r.stream.Subscribers() == 1 }, timeout, time.Millisecond)
-			r.stream.End(&eventstore.Error{Code: eventstore.DatabaseUnavailable, Message: "Away.", Index: -1})
+			r.stream.End(&domain.Error{Code: domain.DatabaseUnavailable, Message: "Away.", Index: -1})
 			r.publish(i, i+1)
 			require.Eventually(t, func() bool { return got.len() == i+1 }, timeout, time.Millisecond)
 		}
@@ -337,7 +337,7 @@ func TestSubscribePointMoved(t *testing.T) {
 	t.Parallel()
 	for name, tell := range map[string]func(r *river){
 		"told": func(r *river) {
-			r.stream.End(&eventstore.Error{Code: eventstore.PointMoved, Message: "It was reset.", Index: -1})
+			r.stream.End(&domain.Error{Code: domain.PointMoved, Message: "It was reset.", Index: -1})
 		},
 		"while away": func(r *river) { r.proxy.cut() },
 	} {
@@ -368,7 +368,7 @@ func TestSubscribePointMoved(t *testing.T) {
 func TestCommitIsRepeated(t *testing.T) {
 	t.Parallel()
 	r := newRiver(t)
-	r.stream.FailCommits(&eventstore.Error{Code: eventstore.DatabaseUnavailable, Message: "Away.", Index: -1})
+	r.stream.FailCommits(&domain.Error{Code: domain.DatabaseUnavailable, Message: "Away.", Index: -1})
 	r.publish(0, 5)
 	var got seen
 	stop := r.subscribe(t, client.SubscribeConfig{From: "earliest", Point: "p", CommitEvery: 1}, func(_ context.Context, m client.Message) error {

@@ -17,7 +17,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/api/pubsub"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // UUID, metadata and payload do not change.
@@ -385,7 +385,7 @@ func TestSubscriptionEnds(t *testing.T) {
 	require.Len(t, said, 1)
 	problem, ok := errors.AsType[*api.Problem](said[0].Err)
 	require.True(t, ok)
-	require.Equal(t, eventstore.ChannelNotFound, problem.Code)
+	require.Equal(t, domain.ChannelNotFound, problem.Code)
 }
 
 // picky fails to unmarshal messages with the routing key "bad".

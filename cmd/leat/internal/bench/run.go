@@ -15,7 +15,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -93,7 +93,7 @@ func (l *Run) Measure(ctx context.Context) (err error) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), benchDeleteTimeout)
 		defer cancel()
 		deleted := l.Broker.DeleteChannel(ctx, l.Channel, true)
-		if p, ok := errors.AsType[*api.Problem](deleted); deleted != nil && (!ok || p.Code != eventstore.ChannelNotFound) {
+		if p, ok := errors.AsType[*api.Problem](deleted); deleted != nil && (!ok || p.Code != domain.ChannelNotFound) {
 			err = errors.Join(err, fmt.Errorf("delete channel %s: %w", l.Channel, deleted))
 		}
 	}()

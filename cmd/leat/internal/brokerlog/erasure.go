@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 	"leat/eventstore/supervise"
 )
@@ -91,7 +91,7 @@ func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api
 		return result, a.awaitArchiveErasure(ctx, result.End)
 	}
 	left, err := a.eraser.Apply(ctx, a.plan, result.End, reason)
-	if errors.Is(err, &eventstore.Error{Code: eventstore.ArchiveDamaged}) {
+	if errors.Is(err, &domain.Error{Code: domain.ArchiveDamaged}) {
 		return result, fmt.Errorf("the erasure is not complete, so repeat it after the repair: %w", err)
 	} else if err != nil {
 		return result, err
@@ -105,7 +105,7 @@ func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api
 func (a *Erasure) eraseInLog(ctx context.Context, request api.EraseRequest, reason string) (result api.Erasure, err error) {
 	var (
 		lost    int64
-		surplus []eventstore.MessageID
+		surplus []domain.MessageID
 		unsent  []api.ErasureEffect
 	)
 	for _, m := range a.plan.Messages {
@@ -126,12 +126,12 @@ func (a *Erasure) eraseInLog(ctx context.Context, request api.EraseRequest, reas
 			}
 		}
 	}
-	if result, err = a.Send(request); hasCode(err, eventstore.ChannelNotFound) && len(a.plan.Messages) > 0 { // a restored database may lack the channel
+	if result, err = a.Send(request); hasCode(err, domain.ChannelNotFound) && len(a.plan.Messages) > 0 { // a restored database may lack the channel
 		result = api.Erasure{Finished: true}
 		err = nil
 		if i := slices.IndexFunc(request.Archived, func(m api.ArchivedMessage) bool { return !m.Effect }); i >= 0 {
 			result, err = a.Send(api.EraseRequest{
-				MessageIDs: []eventstore.MessageID{request.Archived[i].MessageID}, Archived: request.Archived,
+				MessageIDs: []domain.MessageID{request.Archived[i].MessageID}, Archived: request.Archived,
 				Reason: reason, DryRun: request.DryRun, WithEffects: request.WithEffects,
 			})
 		}
@@ -178,7 +178,7 @@ func (a *Erasure) archiveRemnants(ctx context.Context, left archive.Leftovers) (
 
 // awaitArchiveErasure waits until the broker has applied an erasure to its archive. end is where the log ended when the erasure
 // began.
-func (a *Erasure) awaitArchiveErasure(ctx context.Context, end eventstore.Position) error {
+func (a *Erasure) awaitArchiveErasure(ctx context.Context, end domain.Position) error {
 	if err := a.awaitArchiver(ctx, end); err != nil {
 		return fmt.Errorf("the messages are erased in the log, but not yet in the archive: %w", err)
 	}
@@ -194,7 +194,7 @@ func (a *Erasure) awaitArchiveErasure(ctx context.Context, end eventstore.Positi
 // than the archiver's retry backoff.
 const archiverErrorGrace = 3 * time.Minute
 
-func (a *Erasure) awaitArchiver(ctx context.Context, end eventstore.Position) error {
+func (a *Erasure) awaitArchiver(ctx context.Context, end domain.Position) error {
 	defer a.Waiting()()
 	for began := time.Now(); supervise.Sleep(ctx, 500*time.Millisecond); {
 		status, err := a.log.Broker.Status(ctx)

@@ -15,6 +15,7 @@ import (
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 )
 
@@ -41,7 +42,7 @@ func (l Log) Database(ctx context.Context) (archive.Database, error) {
 }
 
 // Seal implements archive.Source.
-func (l Log) Seal(ctx context.Context) (eventstore.Position, error) {
+func (l Log) Seal(ctx context.Context) (domain.Position, error) {
 	result, err := l.Broker.SealLog(ctx)
 	if err != nil || result.Seal == nil {
 		return 0, err
@@ -50,18 +51,18 @@ func (l Log) Seal(ctx context.Context) (eventstore.Position, error) {
 }
 
 // Verify implements archive.Source.
-func (l Log) Verify(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
+func (l Log) Verify(ctx context.Context, after domain.ChainPoint) (domain.ChainPage, error) {
 	cursor := ""
 	if after.To > 0 {
 		cursor = after.String()
 	}
 	got, err := l.Broker.VerifyLog(ctx, cursor, "")
-	page := eventstore.ChainPage{
-		Begin: eventstore.ChainPoint{To: got.From - 1}, End: eventstore.ChainPoint{To: got.To, Seal: got.Seal},
+	page := domain.ChainPage{
+		Begin: domain.ChainPoint{To: got.From - 1}, End: domain.ChainPoint{To: got.To, Seal: got.Seal},
 		Seals: got.Seals, Events: got.Events, Settled: got.SettledPosition, More: got.NextCursor != "", Missing: got.Missing,
 	}
 	for _, f := range got.Faults {
-		page.Faults = append(page.Faults, eventstore.ChainFault{From: f.From, To: f.To, Detail: f.Detail})
+		page.Faults = append(page.Faults, domain.ChainFault{From: f.From, To: f.To, Detail: f.Detail})
 	}
 	if err != nil || got.Seals == 0 {
 		return page, err
@@ -71,26 +72,26 @@ func (l Log) Verify(ctx context.Context, after eventstore.ChainPoint) (eventstor
 }
 
 // Copy implements archive.Source. It reads across gaps of the log, because the seals show whether events were removed.
-func (l Log) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
+func (l Log) Copy(ctx context.Context, w io.Writer, from, to domain.Position, kept bool) error {
 	_, err := l.Broker.CopyEvents(ctx, w, client.EventsFilter{From: from, To: to, Kept: kept, AcrossGaps: true}, client.CopyConfig{})
 	return err
 }
 
 // Transactions implements archive.Source.
-func (l Log) Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error) {
+func (l Log) Transactions(ctx context.Context, from, to domain.Position) ([][2]domain.Position, error) {
 	got, err := l.Broker.LogTransactions(ctx, from, to)
 	return got.Spans, err
 }
 
 // Segments implements archive.Source.
-func (l Log) Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error) {
+func (l Log) Segments(ctx context.Context, after, to domain.Position) ([]json.RawMessage, error) {
 	got, err := l.Broker.LogSegments(ctx, after+1, to)
 	return got.Segments, err
 }
 
 // Events implements archive.Source.
-func (l Log) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[api.Event, error] {
-	return l.Broker.StreamEvents(ctx, client.EventsFilter{From: from, Kinds: []eventstore.Kind{kind}, AcrossGaps: true})
+func (l Log) Events(ctx context.Context, kind domain.Kind, from domain.Position) iter.Seq2[api.Event, error] {
+	return l.Broker.StreamEvents(ctx, client.EventsFilter{From: from, Kinds: []domain.Kind{kind}, AcrossGaps: true})
 }
 
 // Note implements archive.Source.
@@ -104,14 +105,14 @@ func (l Log) Receipt(ctx context.Context, r eventstore.ArchivedRange) (string, e
 	noted, err := l.Broker.NoteArchive(ctx, api.ArchivedRange{
 		From: r.From, To: r.To, Events: r.Events, File: r.File, SHA256: r.SHA256.String(), Digest: r.Digest.String(), Erased: r.Erased,
 	})
-	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == eventstore.InvalidField {
-		return "", eventstore.NewError(p.Code, "%s", p.Detail)
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == domain.InvalidField {
+		return "", domain.NewError(p.Code, "%s", p.Detail)
 	}
 	return noted.Receipt, err
 }
 
 // Erase asks the broker to erase messages. It ignores the actor argument, because the broker records the authenticated user.
-func (l Log) Erase(ctx context.Context, _, reason string, ids []eventstore.MessageID) error {
+func (l Log) Erase(ctx context.Context, _, reason string, ids []domain.MessageID) error {
 	_, err := l.eraseAll(ctx, ids, reason)
 	return err
 }
@@ -127,7 +128,7 @@ func (l Log) EraseResidues(ctx context.Context, _, reason string, residues []era
 }
 
 // eraseAll erases any number of messages.
-func (l Log) eraseAll(ctx context.Context, all []eventstore.MessageID, reason string) (sum api.Erasure, err error) {
+func (l Log) eraseAll(ctx context.Context, all []domain.MessageID, reason string) (sum api.Erasure, err error) {
 	for ids := range slices.Chunk(all, commands.MaxMessageIDs) {
 		one, err := l.Broker.Erase(ctx, api.EraseRequest{MessageIDs: ids, Reason: reason}, func(api.Erasure) {})
 		if err != nil {
@@ -141,7 +142,7 @@ func (l Log) eraseAll(ctx context.Context, all []eventstore.MessageID, reason st
 }
 
 // Published implements archive.ErasingLog. It reads in ranges, so it may also visit events between the positions.
-func (l Log) Published(ctx context.Context, positions []eventstore.Position, visit func(*api.Event)) (eventstore.Position, error) {
+func (l Log) Published(ctx context.Context, positions []domain.Position, visit func(*api.Event)) (domain.Position, error) {
 	log, err := l.Broker.Log(ctx)
 	for err == nil && len(positions) > 0 {
 		end := positions[0] + 10_000 // the range that one request covers
@@ -150,7 +151,7 @@ func (l Log) Published(ctx context.Context, positions []eventstore.Position, vis
 			end = min(end, log.Begin)
 		}
 		n, _ := slices.BinarySearch(positions, end)
-		filter := client.EventsFilter{From: positions[0], To: positions[n-1], Kept: kept, Kinds: []eventstore.Kind{eventstore.MessagePublished}, AcrossGaps: true}
+		filter := client.EventsFilter{From: positions[0], To: positions[n-1], Kept: kept, Kinds: []domain.Kind{eventstore.MessagePublished}, AcrossGaps: true}
 		for e, err := range l.Broker.StreamEvents(ctx, filter) {
 			if err != nil {
 				return 0, err
@@ -162,7 +163,7 @@ func (l Log) Published(ctx context.Context, positions []eventstore.Position, vis
 	return log.Begin, err
 }
 
-func hasCode(err error, code eventstore.Code) bool {
+func hasCode(err error, code domain.Code) bool {
 	p, ok := errors.AsType[*api.Problem](err)
 	return ok && p.Code == code
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"leat/api"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/eventstore/spec"
@@ -65,27 +64,27 @@ func detailWithFlagNames(cmd *cobra.Command, p *api.Problem) string {
 }
 
 // adviceByErrorCode says what to do about a problem, whichever command has met it.
-var adviceByErrorCode = map[eventstore.Code]string{
-	eventstore.ChannelNotFound:    "see leat channel list, or make one with leat channel declare",
-	eventstore.ChannelNotEmpty:    "leat peek shows the messages; --force removes them",
-	eventstore.LinkNotFound:       "see leat link list",
-	eventstore.LinkConflict:       "see leat link alter, leat link enable and leat link disable",
-	eventstore.OrderLost:          "standard queues and dead letters have no order: link from an exchange, a FIFO queue or a stream, or to a standard queue",
-	eventstore.PointNotFound:      "see leat point list, or make one with leat point create",
-	eventstore.RelayNotFound:      "see leat relay list",
-	eventstore.MirrorNotFound:     "see leat mirror list",
-	eventstore.ScheduleNotFound:   "see leat schedule list",
-	eventstore.RepublishNotFound:  "see leat republish list",
-	eventstore.ProjectionNotFound: "see leat projection list",
-	eventstore.UserNotFound:       "see leat user list, or make one with leat user create",
-	eventstore.TokenNotFound:      "see leat token list",
-	eventstore.MessageNotFound:    "leat peek and leat find show the ids of messages",
-	eventstore.MessageNotWaiting:  "leat trace shows what has happened to it",
-	eventstore.MessageNotDead:     "leat dead-letters list shows the dead letters of a queue, and leat trace what has happened to a message",
-	eventstore.QueueFull:          "consume or purge its messages, or raise its limit with leat channel alter",
-	eventstore.ProducerRefused:    "leat channel show lists its producers, and leat channel alter --producers changes them",
-	eventstore.DedupConflict:      "give each new message its own dedup id",
-	api.Forbidden:                 "leat user show lists your rights; an administrator changes them with leat user alter",
+var adviceByErrorCode = map[domain.Code]string{
+	domain.ChannelNotFound:    "see leat channel list, or make one with leat channel declare",
+	domain.ChannelNotEmpty:    "leat peek shows the messages; --force removes them",
+	domain.LinkNotFound:       "see leat link list",
+	domain.LinkConflict:       "see leat link alter, leat link enable and leat link disable",
+	domain.OrderLost:          "standard queues and dead letters have no order: link from an exchange, a FIFO queue or a stream, or to a standard queue",
+	domain.PointNotFound:      "see leat point list, or make one with leat point create",
+	domain.RelayNotFound:      "see leat relay list",
+	domain.MirrorNotFound:     "see leat mirror list",
+	domain.ScheduleNotFound:   "see leat schedule list",
+	domain.RepublishNotFound:  "see leat republish list",
+	domain.ProjectionNotFound: "see leat projection list",
+	domain.UserNotFound:       "see leat user list, or make one with leat user create",
+	domain.TokenNotFound:      "see leat token list",
+	domain.MessageNotFound:    "leat peek and leat find show the ids of messages",
+	domain.MessageNotWaiting:  "leat trace shows what has happened to it",
+	domain.MessageNotDead:     "leat dead-letters list shows the dead letters of a queue, and leat trace what has happened to a message",
+	domain.QueueFull:          "consume or purge its messages, or raise its limit with leat channel alter",
+	domain.ProducerRefused:    "leat channel show lists its producers, and leat channel alter --producers changes them",
+	domain.DedupConflict:      "give each new message its own dedup id",
+	api.Forbidden:             "leat user show lists your rights; an administrator changes them with leat user alter",
 	api.Unauthenticated: "put your token into " + tokenVariable + ", name a file that has it with --token-file, " +
 		"or save it with leat context save --token-stdin",
 }
@@ -99,35 +98,35 @@ func (c *cli) adviceFor(cmd *cobra.Command, err error, p *api.Problem) string {
 		field = p.Errors[0].Field
 	}
 	switch flag := flagFor(cmd, field); {
-	case p.Code == eventstore.ChannelNotFound && p.Subcode == domain.SubcodeWrongKind:
+	case p.Code == domain.ChannelNotFound && p.Subcode == domain.SubcodeWrongKind:
 		return "" // wrong kind of channel: the error's detail already says what to do
-	case p.Code == eventstore.ChannelNotFound && isArchiveRefusal(err):
+	case p.Code == domain.ChannelNotFound && isArchiveRefusal(err):
 		return "leat log --archive with --kind channel.declared lists its channels"
-	case p.Code == eventstore.MessageNotFound && command == "trace" && cmd.Flags().Changed("archive"):
+	case p.Code == domain.MessageNotFound && command == "trace" && cmd.Flags().Changed("archive"):
 		return "leat find --archive shows the ids of its messages; without --archive, the broker has the newer ones"
 	case p.Subcode == domain.SubcodeGap && cmd.Flags().Lookup("across-gaps") != nil:
 		return "--across-gaps reads the rest"
 	case p.Subcode == domain.SubcodeNoConsumer:
 		return shellCommand("leat consumers", first) + " lists their names"
-	case p.Code == eventstore.ChannelConflict && flag != nil && strings.HasPrefix(field, "policy."):
+	case p.Code == domain.ChannelConflict && flag != nil && strings.HasPrefix(field, "policy."):
 		return "to change it, run " + shellCommand("leat channel alter", first, flagArguments(flag)...)
-	case command == "find" && (p.Code == eventstore.ChannelNotFound || p.Code == eventstore.InvalidRequest):
+	case command == "find" && (p.Code == domain.ChannelNotFound || p.Code == domain.InvalidRequest):
 		return "the argument is a pattern of channels; say what to find with --text, --key, --dedup-id, --header or --payload, or give --all"
-	case command == "publish" && p.Code == eventstore.UnknownField && cmd.Flags().Changed("ndjson"):
+	case command == "publish" && p.Code == domain.UnknownField && cmd.Flags().Changed("ndjson"):
 		return "with --ndjson, a line has the fields of a message; if each line is a payload, give --lines instead"
-	case command == "user create" && p.Code == eventstore.NoAdmin:
+	case command == "user create" && p.Code == domain.NoAdmin:
 		return "the first user needs --role admin, and --token or --password"
 	case (command == "pause" || command == "resume") && field == "policy.paused" && p.Subcode == domain.SubcodeWrongKind:
 		return "for a stream, name one of its points too: leat " + command + " <stream> <point>"
 	case p.Subcode == domain.SubcodeNotVersioned:
 		return "for a stream, run " + shellCommand("leat channel alter", first, "--versioned")
-	case p.Code == eventstore.BatchEmpty && slices.Contains(cmd.Flags().Args(), "-") && command != "transact":
+	case p.Code == domain.BatchEmpty && slices.Contains(cmd.Flags().Args(), "-") && command != "transact":
 		return "stdin was empty"
-	case p.Code == eventstore.NotFound && slices.Contains(cmd.Flags().Args(), ""):
+	case p.Code == domain.NotFound && slices.Contains(cmd.Flags().Args(), ""):
 		return "an argument is empty: if it comes from a variable, check that the variable is set"
-	case p.Code == eventstore.NotFound && urlHasPath(c.url):
+	case p.Code == domain.NotFound && urlHasPath(c.url):
 		return "the URL of a broker has no path, unless a proxy adds one: check --url, LEAT_URL or your context"
-	case p.Code == eventstore.NotFound && (command == "config plan" || command == "config apply"):
+	case p.Code == domain.NotFound && (command == "config plan" || command == "config apply"):
 		return "name a file; leat config export prints one for what is declared now"
 	}
 	return adviceByErrorCode[p.Code]

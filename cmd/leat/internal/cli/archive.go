@@ -16,6 +16,7 @@ import (
 	"leat/cmd/leat/internal/brokerlog"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/queries"
 )
@@ -59,7 +60,7 @@ func archiveCommand(c *cli) *cobra.Command {
 		}
 		var at, end atomic.Int64
 		done := pollProgress(c.ctx(), "archiving", func(context.Context) (int64, int64, error) { return at.Load(), end.Load(), nil })
-		manifest, added, err := archive.Write(c.ctx(), c.brokerLog(), *to, format, func(to, settled eventstore.Position) {
+		manifest, added, err := archive.Write(c.ctx(), c.brokerLog(), *to, format, func(to, settled domain.Position) {
 			at.Store(int64(to))
 			end.Store(int64(settled))
 		})
@@ -138,7 +139,7 @@ func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
 		From: f.From, To: f.To, Since: f.Since, Until: f.Until, Kinds: f.Kinds, MessageID: f.MessageID, RoutingKey: *cmp.Or(f.RoutingKey, new("")),
 	}
 	err := archive.Search(c.ctx(), dir, wanted, visit)
-	for e := new(eventstore.Error); errors.As(err, &e) && e.Code == eventstore.ArchiveDamaged; { // go on after a damaged file
+	for e := new(domain.Error); errors.As(err, &e) && e.Code == domain.ArchiveDamaged; { // go on after a damaged file
 		damage = append(damage, err)
 		wanted.From = e.First
 		err = archive.Search(c.ctx(), dir, wanted, visit)
@@ -155,7 +156,7 @@ func (c *call) droppedBeforeArchive(dir string, f *client.EventsFilter) []string
 	if err != nil {
 		return nil
 	}
-	omitted, _ := queries.OfArchive(reader).Dropped(c.ctx(), max(f.From, eventstore.Position(f.MessageID)), f.Since)
+	omitted, _ := queries.OfArchive(reader).Dropped(c.ctx(), max(f.From, domain.Position(f.MessageID)), f.Since)
 	return omissionsOf(api.EventPage{Omitted: omitted})
 }
 
@@ -165,7 +166,7 @@ func eventMatches(f *client.EventsFilter, e *api.Event) bool {
 	return (f.Since.IsZero() || !e.At.Before(f.Since)) &&
 		(f.Until.IsZero() || e.At.Before(f.Until)) &&
 		(f.Channel == "" || e.Channel == f.Channel) &&
-		(len(f.Kinds) == 0 || slices.Contains(f.Kinds, eventstore.Kind(e.Kind))) &&
+		(len(f.Kinds) == 0 || slices.Contains(f.Kinds, domain.Kind(e.Kind))) &&
 		(f.Actor == "" || eventstore.IsActor(e.Actor, f.Actor)) &&
 		(f.RoutingKey == nil || (e.RoutingKey != nil && *e.RoutingKey == *f.RoutingKey)) &&
 		(f.DedupID == "" || dedupIDOf(e) == f.DedupID) &&
@@ -180,8 +181,8 @@ func dedupIDOf(e *api.Event) string {
 	return data.DedupID
 }
 
-func refersToMessage(e *api.Event, id eventstore.MessageID) bool {
-	return slices.Contains(e.Messages, id) || slices.ContainsFunc(e.Ranges, func(r [2]eventstore.MessageID) bool {
+func refersToMessage(e *api.Event, id domain.MessageID) bool {
+	return slices.Contains(e.Messages, id) || slices.ContainsFunc(e.Ranges, func(r [2]domain.MessageID) bool {
 		return r[0] <= id && id <= r[1]
 	})
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 )
 
 const s3CredentialsAdvice = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or the profile in AWS_PROFILE"
@@ -57,7 +57,7 @@ func archiveAdvice(cmd *cobra.Command, err error) string {
 
 func isArchiveDamaged(err error) bool {
 	p, ok := errors.AsType[*api.Problem](err)
-	return ok && p.Code == eventstore.ArchiveDamaged || errors.Is(err, &eventstore.Error{Code: eventstore.ArchiveDamaged})
+	return ok && p.Code == domain.ArchiveDamaged || errors.Is(err, &domain.Error{Code: domain.ArchiveDamaged})
 }
 
 // archiveRefusalError is a problem that comes from an archive, in a command that also calls a broker.

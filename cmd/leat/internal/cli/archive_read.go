@@ -16,8 +16,8 @@ import (
 	"leat/api"
 	"leat/api/client"
 	httpapi "leat/api/http"
-	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 )
 
 // withBrokerOrArchive is like withBroker, for commands that also accept --archive. With that flag, the API's handlers serve the
@@ -69,7 +69,7 @@ func skipDamagedFiles(do func(c *call) error) func(c *call) error {
 		if err != nil && exitCode(err) != exitNoResult {
 			c.cmd.PrintErrln("leat: without the damaged files:", terminalSafe(err.Error()))
 		}
-		return api.NewProblem(eventstore.ArchiveDamaged, strings.Join(details, " ")+" The result leaves out what happened there.")
+		return api.NewProblem(domain.ArchiveDamaged, strings.Join(details, " ")+" The result leaves out what happened there.")
 	}
 }
 
@@ -89,7 +89,7 @@ func (c *call) indexArchive(location string) error {
 		return usageErrorf(c.cmd, "--index takes no --format: it writes no events")
 	}
 	show, hide := showProgressBar("indexing")
-	manifest, added, err := archive.AddIndexes(c.ctx(), location, func(done, end eventstore.Position) { show(int64(done), int64(end)) })
+	manifest, added, err := archive.AddIndexes(c.ctx(), location, func(done, end domain.Position) { show(int64(done), int64(end)) })
 	hide()
 	if err != nil {
 		return withInterruptionNote(err, pluralize(added, "file")+" indexed", "run the command again for the others")

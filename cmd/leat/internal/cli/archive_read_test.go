@@ -17,8 +17,8 @@ import (
 
 	"leat/api"
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -220,7 +220,7 @@ func TestArchiveBesideTheLog_Long(t *testing.T) {
 	a.Leat("archive", "--to", dir)
 	a.dropClosed()
 	recent := clitest.Value[api.PublishResult](a.Process, "publish", "orders", "1").Messages[0].MessageID
-	old, err := eventstore.ParseMessageID(a.eve)
+	old, err := domain.ParseMessageID(a.eve)
 	require.NoError(t, err)
 	reader, err := archive.NewReader(t.Context(), dir)
 	require.NoError(t, err)
@@ -247,7 +247,7 @@ func TestArchiveBesideTheLog_Long(t *testing.T) {
 	require.Len(t, found.Messages, 2)
 	a.SQL(fmt.Sprintf(`select leat_core.append('message.erased', null, 'test', '{%d}', '{"archived": true}')`, old))
 	_, err = q.Message(t.Context(), old)
-	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.Busy})
+	require.ErrorIs(t, err, &domain.Error{Code: domain.Busy})
 	found, err = q.Find(t.Context(), eve, nil)
 	require.NoError(t, err)
 	require.Empty(t, found.Messages)
@@ -278,7 +278,7 @@ func TestBrokerWithTheWrongArchive_Long(t *testing.T) {
 	require.Empty(t, imported.CausedBy)
 	require.Contains(t, other.Leat("trace", imported.MessageID.String()),
 		fmt.Sprintf("the flow began in another log: message %d was caused by %s of the log %s", imported.MessageID, a.ada, a.SQL(`select leat.log_id()`)))
-	old, err := eventstore.ParseMessageID(a.eve)
+	old, err := domain.ParseMessageID(a.eve)
 	require.NoError(t, err)
 	continued := func(dir string) *queries.Queries {
 		reader, err := archive.NewReader(t.Context(), dir)

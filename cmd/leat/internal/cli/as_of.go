@@ -3,14 +3,14 @@ package cli
 import (
 	"github.com/spf13/cobra"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
 // asOfFlag is a flag for a moment in the past: a position of the log, a time, or an age.
 type asOfFlag struct {
 	timeFlag
-	position eventstore.Position // 0 if a time or an age was given
+	position domain.Position // 0 if a time or an age was given
 }
 
 // addAsOfFlag adds the flag to a command.
@@ -31,7 +31,7 @@ func (f *asOfFlag) String() string {
 // Set parses the value.
 func (f *asOfFlag) Set(text string) error {
 	if p, err := literal.Int(text); err == nil && p > 0 {
-		*f = asOfFlag{position: eventstore.Position(p)}
+		*f = asOfFlag{position: domain.Position(p)}
 		return nil
 	}
 	f.position = 0

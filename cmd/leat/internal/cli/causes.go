@@ -10,7 +10,6 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
@@ -39,15 +38,15 @@ func (e *consumer) causeEnvironment(d api.Delivery) string {
 // be allowed to name the message.
 func (c *call) inheritCause() {
 	text, identity, _ := strings.Cut(os.Getenv(autoCauseVariable), "@")
-	if id, err := eventstore.ParseMessageID(text); err == nil && identity == c.connFingerprint {
+	if id, err := domain.ParseMessageID(text); err == nil && identity == c.connFingerprint {
 		c.cmd.SetContext(client.WithCausesFrom(c.ctx(), logOfHandledMessage(id), id))
 	}
 }
 
 // logOfHandledMessage returns the log of the message that consume --exec has passed to this command, if that is one of the ids.
 // A script may name it as a cause at another broker.
-func logOfHandledMessage(ids ...eventstore.MessageID) eventstore.LogID {
-	if id, err := eventstore.ParseMessageID(os.Getenv("LEAT_MESSAGE_ID")); err != nil || !slices.Contains(ids, id) {
+func logOfHandledMessage(ids ...domain.MessageID) domain.LogID {
+	if id, err := domain.ParseMessageID(os.Getenv("LEAT_MESSAGE_ID")); err != nil || !slices.Contains(ids, id) {
 		return ""
 	}
 	log, _ := domain.ParseLogID(os.Getenv("LEAT_LOG_ID")) // an invalid value counts as none
@@ -67,8 +66,8 @@ func (c *call) applyCausedByFlag(values []string) error {
 		return nil
 	}
 	var (
-		ids []eventstore.MessageID
-		log eventstore.LogID
+		ids []domain.MessageID
+		log domain.LogID
 	)
 	for i, value := range values {
 		list, suffix, qualified := strings.Cut(value, "@")
@@ -89,7 +88,7 @@ func (c *call) applyCausedByFlag(values []string) error {
 
 // parseMessageIDs parses a non-empty list of message ids or receipts, separated by commas or whitespace, such as the
 // line breaks in --field output.
-func parseMessageIDs(list string) (ids []eventstore.MessageID, ok bool) {
+func parseMessageIDs(list string) (ids []domain.MessageID, ok bool) {
 	for text := range strings.FieldsSeq(strings.ReplaceAll(list, ",", " ")) {
 		id, err := parseMessageID(text)
 		if err != nil {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 )
 
@@ -29,24 +29,24 @@ type chainResult struct {
 	Took     api.Seconds      `json:"tookSeconds"`
 	Signed   *signedLogRange  `json:"signed,omitempty"`
 
-	Missing [][2]eventstore.Position `json:"missing,omitempty"`
+	Missing [][2]domain.Position `json:"missing,omitempty"`
 	// The first and last positions of what retention has dropped during the verification, before it was read.
-	DroppedMeanwhile [][2]eventstore.Position `json:"droppedMeanwhile,omitempty"`
+	DroppedMeanwhile [][2]domain.Position `json:"droppedMeanwhile,omitempty"`
 
 	met        bool // a seal has the expected digest
 	beginsLate bool // retention has dropped the first seals of the chain
 
 	Erased           int64 `json:"erasedEvents"`
 	ErasuresSince    *int  `json:"erasuresSinceCheckpoint,omitempty"`
-	erasurePositions []eventstore.Position
+	erasurePositions []domain.Position
 }
 
 // signedLogRange is the part of the log that a verified checkpoint covers.
 type signedLogRange struct {
 	Checkpoint         evidence.Checkpoint `json:"checkpoint"`
-	To                 eventstore.Position `json:"to"`
+	To                 domain.Position     `json:"to"`
 	trust              trustAnchors
-	olderCheckpointEnd eventstore.Position // the last position that the older checkpoint covers
+	olderCheckpointEnd domain.Position // the last position that the older checkpoint covers
 }
 
 var errDigestDropped = &exitError{exitDifferent, "no seal in the log has this digest, but retention may have dropped the one that had it: " +
@@ -74,7 +74,7 @@ func verifyChain(ctx context.Context, k databaseMaintainer, p printer, expect st
 		result.Expected = &met
 	}
 	if signed != nil && signed.trust.olderCheckpoint != nil && (signed.olderCheckpointEnd > 0 || signed.trust.olderTreeSize() == 0) { // count erasures since the older checkpoint, if the broker reports its log position
-		since := slices.DeleteFunc(slices.Sorted(slices.Values(result.erasurePositions)), func(p eventstore.Position) bool { return p <= signed.olderCheckpointEnd })
+		since := slices.DeleteFunc(slices.Sorted(slices.Values(result.erasurePositions)), func(p domain.Position) bool { return p <= signed.olderCheckpointEnd })
 		result.ErasuresSince = new(len(slices.Compact(since)))
 	}
 	result.Faults = result.Faults[:min(limit, len(result.Faults))]
@@ -135,26 +135,26 @@ func (r *chainResult) readPages(ctx context.Context, k databaseMaintainer, expec
 }
 
 // newLogBegin reports whether an error of a broker or a database is events_gone, and where it says that the log begins.
-func newLogBegin(err error) (begin eventstore.Position, gone bool) {
+func newLogBegin(err error) (begin domain.Position, gone bool) {
 	if p, ok := errors.AsType[*api.Problem](err); ok {
-		return p.FirstPosition, p.Code == eventstore.EventsGone
+		return p.FirstPosition, p.Code == domain.EventsGone
 	}
-	if e, ok := errors.AsType[*eventstore.Error](err); ok {
-		return e.First, e.Code == eventstore.EventsGone
+	if e, ok := errors.AsType[*domain.Error](err); ok {
+		return e.First, e.Code == domain.EventsGone
 	}
 	return 0, false
 }
 
 // restartAt keeps the findings so far, but resets the totals, so that they describe the log that remains.
-func (r *chainResult) restartAt(begin eventstore.Position) {
-	if next := eventstore.Position(r.To + 1); r.From > 0 && next < begin {
-		r.DroppedMeanwhile = append(r.DroppedMeanwhile, [2]eventstore.Position{next, begin - 1})
+func (r *chainResult) restartAt(begin domain.Position) {
+	if next := domain.Position(r.To + 1); r.From > 0 && next < begin {
+		r.DroppedMeanwhile = append(r.DroppedMeanwhile, [2]domain.Position{next, begin - 1})
 	}
 	*r = chainResult{Faults: r.Faults, Signed: r.Signed, DroppedMeanwhile: r.DroppedMeanwhile, met: r.met, erasurePositions: r.erasurePositions}
 }
 
 func (r *chainResult) mayHaveLostExpectedSeal() bool {
-	return slices.ContainsFunc(r.DroppedMeanwhile, func(gone [2]eventstore.Position) bool {
+	return slices.ContainsFunc(r.DroppedMeanwhile, func(gone [2]domain.Position) bool {
 		return r.Signed == nil || gone[0] <= r.Signed.To && r.Signed.To <= gone[1]
 	})
 }

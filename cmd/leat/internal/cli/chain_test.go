@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // overtakenLog loses the positions up to 20 to retention, after a first page that ends at 10.
@@ -22,7 +22,7 @@ func (l *overtakenLog) VerifyLog(_ context.Context, cursor, _ string) (api.Chain
 	switch {
 	case cursor != "":
 		l.dropped = true
-		return api.ChainPage{}, &api.Problem{Code: eventstore.EventsGone, FirstPosition: 21}
+		return api.ChainPage{}, &api.Problem{Code: domain.EventsGone, FirstPosition: 21}
 	case l.dropped:
 		return api.ChainPage{From: 21, To: 30, Seals: 2, Previous: "ab"}, nil
 	default:

@@ -15,7 +15,7 @@ import (
 
 	"leat/api"
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -277,7 +277,7 @@ func checkNumbers(t *testing.T, p *clitest.Process) {
 
 func checkLog(t *testing.T, p *clitest.Process) {
 	// leat log prints each event once and in order, across several pages.
-	var last eventstore.Position
+	var last domain.Position
 	n := 0
 	for line := range strings.Lines(p.Leat("log")) {
 		var event api.Event

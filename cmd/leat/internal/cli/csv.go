@@ -13,7 +13,7 @@ import (
 
 	"leat/api"
 	"leat/api/spreadsheet"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // csvExport is the output of a command with -o csv.
@@ -109,7 +109,7 @@ func (x *csvExport) writeItems(items any) error {
 
 // traceRow is an event of one message in a lineage.
 type traceRow struct {
-	MessageID eventstore.MessageID `json:"messageId"`
+	MessageID domain.MessageID `json:"messageId"`
 	api.Event
 }
 

@@ -11,6 +11,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -197,7 +198,7 @@ func deadKindText(m api.StoredMessage) string {
 }
 
 // messageIDsFlag is a flag with a list of message ids.
-type messageIDsFlag []eventstore.MessageID
+type messageIDsFlag []domain.MessageID
 
 // String is "" without a value, so that --help shows no default.
 func (m *messageIDsFlag) String() string {
@@ -211,7 +212,7 @@ func (m *messageIDsFlag) String() string {
 // Set adds message ids to the list.
 func (m *messageIDsFlag) Set(text string) error {
 	for word := range strings.SplitSeq(text, ",") {
-		id, err := eventstore.ParseMessageID(strings.TrimSpace(word))
+		id, err := domain.ParseMessageID(strings.TrimSpace(word))
 		if err != nil {
 			return err
 		}
@@ -302,7 +303,7 @@ func (c *call) recoverDeadLetters(request api.RecoverRequest) (api.RecoverResult
 	total := api.RecoverResult{Failed: []api.FailedMessage{}}
 	err := batchedCommand[api.RecoverResult]{
 		name: "recover", pastTense: "recovered",
-		send: func(ids []eventstore.MessageID, progress func(api.RecoverResult)) (api.RecoverResult, error) {
+		send: func(ids []domain.MessageID, progress func(api.RecoverResult)) (api.RecoverResult, error) {
 			request.IDs = ids
 			return c.broker.Recover(c.ctx(), c.args[0], request, progress)
 		},
@@ -377,7 +378,7 @@ func (c *call) purgeDeadLetters(request api.PurgeDeadLettersRequest) (api.PurgeD
 	total := api.PurgeDeadLettersResult{Failed: []api.FailedMessage{}}
 	err := batchedCommand[api.PurgeDeadLettersResult]{
 		name: "purge", pastTense: "removed",
-		send: func(ids []eventstore.MessageID, progress func(api.PurgeDeadLettersResult)) (api.PurgeDeadLettersResult, error) {
+		send: func(ids []domain.MessageID, progress func(api.PurgeDeadLettersResult)) (api.PurgeDeadLettersResult, error) {
 			request.IDs = ids
 			return c.broker.PurgeDeadLetters(c.ctx(), c.args[0], request, progress)
 		},

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -37,7 +37,7 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 	flags.DurationVar(&f.ttl, "ttl", 0, "time from now after which the correction expires (default: what the channel says)")
 	to := flags.String("to", "", "send the correction to this channel instead of the queue")
 	cmd.RunE = c.withBroker(func(c *call) error {
-		id, err := eventstore.ParseMessageID(c.args[1])
+		id, err := domain.ParseMessageID(c.args[1])
 		if err != nil {
 			return &usageError{cmd, err}
 		}

@@ -9,7 +9,7 @@ import (
 
 	"leat/api"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // deadLetterSelectionFlags select the dead letters for a command: by id, by a filter, or all.
@@ -35,7 +35,7 @@ func addDeadLetterSelectionFlags(cmd *cobra.Command) *deadLetterSelectionFlags {
 
 // toSelection returns the dead letters that the flags select. Exactly one method must be used: ids, filter flags, or --all. With --id, the
 // ids are not nil, even if a file has none.
-func (f *deadLetterSelectionFlags) toSelection(cmd *cobra.Command) (ids []eventstore.MessageID, filter *api.DeadLettersFilter, err error) {
+func (f *deadLetterSelectionFlags) toSelection(cmd *cobra.Command) (ids []domain.MessageID, filter *api.DeadLettersFilter, err error) {
 	filtered := f.withoutRoutingKey || slices.ContainsFunc([]string{"from", "key", "reason", "detail", "error-class", "before", "after"}, cmd.Flags().Changed)
 	switch {
 	case !exactlyOne(len(f.ids) > 0, filtered, f.all):
@@ -58,9 +58,9 @@ func (f *deadLetterSelectionFlags) toSelection(cmd *cobra.Command) (ids []events
 
 // idBatches divides a list of ids into requests. If there are several, they are in the order of the ids, which is that of a FIFO key. A
 // selection that is not by ids has one request, and an empty list has none.
-func idBatches(ids []eventstore.MessageID) [][]eventstore.MessageID {
+func idBatches(ids []domain.MessageID) [][]domain.MessageID {
 	if ids == nil {
-		return [][]eventstore.MessageID{nil}
+		return [][]domain.MessageID{nil}
 	}
 	if len(ids) > commands.MaxMessageIDs {
 		ids = slices.Compact(slices.Sorted(slices.Values(ids)))
@@ -71,13 +71,13 @@ func idBatches(ids []eventstore.MessageID) [][]eventstore.MessageID {
 // batchedCommand is a command that takes any number of ids. R is the response to one request.
 type batchedCommand[R any] struct {
 	name, pastTense string
-	send            func(ids []eventstore.MessageID, progress func(R)) (R, error)
+	send            func(ids []domain.MessageID, progress func(R)) (R, error)
 	done            func(R) int64 // how many messages it has processed
 	add             func(total *R, next R)
 }
 
 // run sends the requests, shows their progress, and adds their responses to total.
-func (b batchedCommand[R]) run(ids []eventstore.MessageID, total *R) error {
+func (b batchedCommand[R]) run(ids []domain.MessageID, total *R) error {
 	progress, finish := showCounter(b.name, progressbar.OptionShowIts())
 	defer finish()
 	shown := int64(0)

@@ -19,6 +19,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/archive/archivetest"
+	"leat/eventstore/domain"
 )
 
 // correctedTwice publishes a message, dead-letters and corrects it twice with new routing keys, and archives the whole
@@ -123,7 +124,7 @@ func TestEraseByReceipts_Long(t *testing.T) {
 // unawareOfDrops is the log as the archiver of 1.8.0 saw it when retention overtook an erasure.
 type unawareOfDrops struct{ brokerlog.Log }
 
-func (s unawareOfDrops) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[api.Event, error] {
+func (s unawareOfDrops) Events(ctx context.Context, kind domain.Kind, from domain.Position) iter.Seq2[api.Event, error] {
 	if kind == eventstore.LogDropped {
 		return func(func(api.Event, error) bool) {}
 	}
@@ -144,7 +145,7 @@ func TestEraseRemovesTheKeyOfAnErasedMessage_Long(t *testing.T) {
 			a.Leat("erase", "--id", a.eve, "--yes")
 			broker, err := client.New(a.URL, client.Options{})
 			require.NoError(t, err)
-			_, _, err = archive.Write(t.Context(), unawareOfDrops{brokerlog.Log{Broker: broker}}, dir, "", func(_, _ eventstore.Position) {})
+			_, _, err = archive.Write(t.Context(), unawareOfDrops{brokerlog.Log{Broker: broker}}, dir, "", func(_, _ domain.Position) {})
 			require.NoError(t, err)
 			if closed {
 				a.closePartition()

@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 	"leat/eventstore/safefile"
 )
@@ -90,7 +90,7 @@ func proofParseError(text []byte, err error) error {
 }
 
 // writeProof prints the proof of a message, or writes it to a file.
-func (c *call) writeProof(id eventstore.MessageID, checkpoint string) error {
+func (c *call) writeProof(id domain.MessageID, checkpoint string) error {
 	t, err := c.readProofAnchors(checkpoint)
 	if err != nil {
 		return err
@@ -238,7 +238,7 @@ func verifyArchive(ctx context.Context, p printer, dir string, t trustAnchors) e
 		if ctx.Err() != nil || errors.Is(err, archive.ErrUnavailable) { // a cancellation or an outage is no evidence of tampering
 			return err
 		}
-		if _, only := err.(*eventstore.Error); only && isArchiveDamaged(err) { //nolint:errorlint // joined with another error, it has ended the check early
+		if _, only := err.(*domain.Error); only && isArchiveDamaged(err) { //nolint:errorlint // joined with another error, it has ended the check early
 			err = fmt.Errorf("%w The %d events of the other files match their Merkle trees; the seals and erasures in between are unchecked. "+
 				"Put the file back, or run leat archive --repair if the log still has its events", err, v.Events)
 		}

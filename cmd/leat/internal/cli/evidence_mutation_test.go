@@ -22,6 +22,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/archive/archivetest"
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 	"leat/migrations/dbtest"
 )
@@ -277,11 +278,11 @@ func mutateLog(v *verdicts, a *audited, auditor trustAnchors) {
 	passes := func() bool {
 		last, err := store.Checkpoint(ctx, auditor.olderCheckpoint.Size)
 		signed, untrusted := auditor.publicKeys.Open(last.Text)
-		digest, missing := eventstore.ParseDigest(last.Digest)
+		digest, missing := domain.ParseDigest(last.Digest)
 		if err != nil || untrusted != nil || missing != nil || signed.Extends(*auditor.olderCheckpoint, last.Consistency) != nil {
 			return false
 		}
-		page, err := store.VerifyChain(ctx, eventstore.ChainPoint{}, &digest)
+		page, err := store.VerifyChain(ctx, domain.ChainPoint{}, &digest)
 		return err == nil && page.Met && len(page.Faults) == 0
 	}
 	value := func(sql string) (text string) {

@@ -21,6 +21,7 @@ import (
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 	"leat/migrations/dbtest"
 )
@@ -123,7 +124,7 @@ func (a *audited) dropClosed() {
 	for deadline := time.Now().Add(clitest.Timeout); ; <-time.After(20 * time.Millisecond) { // retry: the broker's background work may delay retention
 		a.run("log seal")
 		dropped, err := retention.Drop(a.T.Context())
-		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
+		if !errors.Is(err, &domain.Error{Code: domain.Busy}) {
 			require.NoError(a.T, err)
 		}
 		if dropped > 0 {

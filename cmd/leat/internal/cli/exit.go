@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Exit codes, for scripts.
@@ -205,7 +205,7 @@ func printProblemItems(w io.Writer, p *api.Problem, lines bool, next string) {
 	if p.Resume != nil {
 		fmt.Fprintf(w, "  you can continue at offset %d of epoch %d\n", p.Resume.Offset, p.Resume.Epoch)
 	}
-	if p.Status >= http.StatusInternalServerError && p.RequestID != "" && p.Code != eventstore.Busy {
+	if p.Status >= http.StatusInternalServerError && p.RequestID != "" && p.Code != domain.Busy {
 		fmt.Fprintf(w, "  the broker's log has more under request %s\n", p.RequestID)
 	}
 }

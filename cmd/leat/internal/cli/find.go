@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func findCommand(c *cli) *cobra.Command {
@@ -76,7 +76,7 @@ func findCommand(c *cli) *cobra.Command {
 		request.Headers = headers
 		request.Payload = payload
 		request.Since, request.Until = flagIfSet(cmd, "since", &since.Time), flagIfSet(cmd, "until", &until.Time)
-		request.From, request.To = eventstore.Position(from), eventstore.Position(to)
+		request.From, request.To = domain.Position(from), domain.Position(to)
 		request.Full = request.Full || c.csv != nil
 		return c.find(request)
 	})
@@ -168,7 +168,7 @@ func (c *call) find(request api.FindRequest) error {
 }
 
 // missingRows names the gaps of the log that may have changed a result.
-func missingRows(t *table, gaps [][2]eventstore.Position, consequence string) {
+func missingRows(t *table, gaps [][2]domain.Position, consequence string) {
 	for _, gap := range gaps {
 		t.row(fmt.Sprintf("positions %d to %d are missing from the log: %s", gap[0], gap[1], consequence))
 	}

@@ -14,7 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -23,8 +23,8 @@ const maxRepublishIDs = 50_000
 
 // readIDs returns the message ids that the values of --id stand for. Each is a list, the name of a file with or without
 // an @ before it, or - for stdin. The result is not nil, because an empty file selects no message.
-func readIDs(cmd *cobra.Command, values []string) ([]eventstore.MessageID, error) {
-	all := []eventstore.MessageID{}
+func readIDs(cmd *cobra.Command, values []string) ([]domain.MessageID, error) {
+	all := []domain.MessageID{}
 	for _, value := range values {
 		if strings.TrimSpace(value) == "" {
 			return nil, usageErrorf(cmd, "--id must not be empty")
@@ -45,7 +45,7 @@ func readIDs(cmd *cobra.Command, values []string) ([]eventstore.MessageID, error
 }
 
 // readRepublishIDs is readIDs for a republish, which is a single request.
-func readRepublishIDs(cmd *cobra.Command, values []string) ([]eventstore.MessageID, error) {
+func readRepublishIDs(cmd *cobra.Command, values []string) ([]domain.MessageID, error) {
 	ids, err := readIDs(cmd, values)
 	if len(ids) > maxRepublishIDs {
 		return nil, usageErrorf(cmd, "--id has %d ids, and a republish takes at most %d: split the list", len(ids), maxRepublishIDs)
@@ -53,7 +53,7 @@ func readRepublishIDs(cmd *cobra.Command, values []string) ([]eventstore.Message
 	return ids, err
 }
 
-func readIDFile(in io.Reader, path string) ([]eventstore.MessageID, error) {
+func readIDFile(in io.Reader, path string) ([]domain.MessageID, error) {
 	if path != "-" {
 		file, err := os.Open(path)
 		if err != nil {
@@ -74,7 +74,7 @@ var idHeadingPattern = regexp.MustCompile(`(?i)^(message|(message[ _-]?)?ids?)$`
 
 // parseIDList parses a single line of ids, lines with one id each, a table with a heading, or JSON. Several lines with several
 // numbers are refused, because those could be columns or the digit groups of one number. For thousandsSeparators, see splitIDLine.
-func parseIDList(text, thousandsSeparators string) (ids []eventstore.MessageID, err error) {
+func parseIDList(text, thousandsSeparators string) (ids []domain.MessageID, err error) {
 	if start := strings.TrimSpace(text); strings.HasPrefix(start, "[") || strings.HasPrefix(start, "{") {
 		return parseJSONIDs(text)
 	}
@@ -93,7 +93,7 @@ func parseIDList(text, thousandsSeparators string) (ids []eventstore.MessageID, 
 		if len(lines) == 1 {
 			return splitIDLine(line, thousandsSeparators)
 		}
-		id, err := eventstore.ParseMessageID(cell)
+		id, err := domain.ParseMessageID(cell)
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %w; %s", n+1, err, oneIDPerLine)
 		}
@@ -120,7 +120,7 @@ var cellPattern = regexp.MustCompile(`"[^"]*"|'[^']*'|[^ ,;\t]+`)
 
 // splitIDLine parses ids that are separated by spaces, commas, semicolons or tabs. It refuses those that would also be a
 // single number, if one of the characters in thousandsSeparators groups its digits.
-func splitIDLine(line, thousandsSeparators string) (ids []eventstore.MessageID, err error) {
+func splitIDLine(line, thousandsSeparators string) (ids []domain.MessageID, err error) {
 	for separator := range strings.SplitSeq(thousandsSeparators, "") {
 		grouped := regexp.MustCompile(`^\d{1,3}(` + separator + `\d{3})+$`)
 		for _, numbers := range regexp.MustCompile(`\d+(`+separator+`\d+)+`).FindAllString(line, -1) {
@@ -133,7 +133,7 @@ func splitIDLine(line, thousandsSeparators string) (ids []eventstore.MessageID, 
 		if cell = trimCell(cell); cell == "" {
 			continue
 		}
-		id, err := eventstore.ParseMessageID(cell)
+		id, err := domain.ParseMessageID(cell)
 		if err != nil {
 			return nil, err
 		}
@@ -188,7 +188,7 @@ func checkDifference(headings, row []string) error {
 }
 
 // parseJSONIDs parses a sequence of JSON values: ids, objects with a messageId, and arrays of these.
-func parseJSONIDs(text string) (ids []eventstore.MessageID, err error) {
+func parseJSONIDs(text string) (ids []domain.MessageID, err error) {
 	var add func(value any) error
 	add = func(value any) (err error) {
 		switch value := value.(type) {
@@ -203,7 +203,7 @@ func parseJSONIDs(text string) (ids []eventstore.MessageID, err error) {
 			}
 			return errors.New("a JSON object has no messageId; from a list, take --field messageId, and from leat reconcile, --field missing.messageId")
 		}
-		id, err := eventstore.ParseMessageID(fmt.Sprint(value))
+		id, err := domain.ParseMessageID(fmt.Sprint(value))
 		ids = append(ids, id)
 		return err
 	}

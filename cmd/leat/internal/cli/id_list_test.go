@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func TestIDFiles(t *testing.T) {
@@ -21,7 +21,7 @@ func TestIDFiles(t *testing.T) {
 	} {
 		ids, err := readIDFile(strings.NewReader(text), "-")
 		require.NoError(t, err, "%q", text)
-		require.Equal(t, []eventstore.MessageID{12, 345}, ids, "%q", text)
+		require.Equal(t, []domain.MessageID{12, 345}, ids, "%q", text)
 	}
 	none, err := readIDFile(strings.NewReader("\uFEFFmessageId,payloadBase64\r\n"), "-")
 	require.NoError(t, err, "the export of an empty list")
@@ -42,7 +42,7 @@ func TestIDFiles(t *testing.T) {
 
 func TestIDArguments(t *testing.T) {
 	t.Parallel()
-	for text, want := range map[string][]eventstore.MessageID{"1,204": {1, 204}, "1204 205": {1204, 205}, "1, 204": {1, 204}} {
+	for text, want := range map[string][]domain.MessageID{"1,204": {1, 204}, "1204 205": {1204, 205}, "1, 204": {1, 204}} {
 		ids, err := readIDs(&cobra.Command{}, []string{text})
 		require.NoError(t, err, text)
 		require.Equal(t, want, ids, text)

@@ -8,7 +8,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func linkCommand(c *cli) *cobra.Command {
@@ -159,8 +159,8 @@ func linkDeleteCommand(c *cli) *cobra.Command {
 }
 
 // linkID parses the first argument as the id of a link.
-func (c *call) linkID() (eventstore.LinkID, error) {
-	id, err := eventstore.ParseLinkID(c.args[0])
+func (c *call) linkID() (domain.LinkID, error) {
+	id, err := domain.ParseLinkID(c.args[0])
 	if err != nil {
 		return 0, usageErrorf(c.cmd, "%q is not the id of a link: leat link list shows them", c.args[0])
 	}

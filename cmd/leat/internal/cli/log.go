@@ -17,6 +17,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/eventstore/wire"
 )
@@ -93,7 +94,7 @@ func (f *logFlags) filter(cmd *cobra.Command) (client.EventsFilter, error) {
 	if err := checkPositive(cmd, "from", "to", "message", "limit"); err != nil {
 		return client.EventsFilter{}, err
 	}
-	var kinds []eventstore.Kind
+	var kinds []domain.Kind
 	for _, name := range expandKinds(f.kinds) {
 		known := literal.List(eventKindNames())
 		kind, err := eventstore.ParseKind(literal.Keyword(name, known...))
@@ -106,9 +107,9 @@ func (f *logFlags) filter(cmd *cobra.Command) (client.EventsFilter, error) {
 		kinds = append(kinds, kind)
 	}
 	return client.EventsFilter{
-		From: eventstore.Position(f.fromPosition), To: eventstore.Position(f.toPosition),
+		From: domain.Position(f.fromPosition), To: domain.Position(f.toPosition),
 		Since: f.since.Time, Until: f.until.Time,
-		Channel: f.channel, Kinds: kinds, MessageID: eventstore.MessageID(f.messageID), Actor: f.actor,
+		Channel: f.channel, Kinds: kinds, MessageID: domain.MessageID(f.messageID), Actor: f.actor,
 		RoutingKey: flagIfSet(cmd, "key", &f.routingKey), DedupID: f.dedupID, Backwards: f.reverse, Follow: f.follow, Kept: f.includeKept, Cursor: f.cursor, Limit: f.limit,
 		AcrossGaps: f.acrossGaps,
 	}, nil
@@ -143,7 +144,7 @@ func eventKindNames() string {
 // readLog writes the selected events. After an error it says how to continue.
 func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 	var (
-		last  eventstore.Position
+		last  domain.Position
 		notes []string
 	)
 	filter.OnOmitted = func(o api.Omission) {
@@ -180,16 +181,16 @@ func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 }
 
 // copyEvents writes the selected events as NDJSON, also across lost connections. If it follows the log, it reports those.
-func (c *call) copyEvents(to io.Writer, filter client.EventsFilter) (last eventstore.Position, err error) {
+func (c *call) copyEvents(to io.Writer, filter client.EventsFilter) (last domain.Position, err error) {
 	n := &connectionNotices{to: c.cmd.ErrOrStderr()}
 	return c.broker.CopyEvents(c.ctx(), to, filter, client.CopyConfig{
 		OnLost:    n.reportDisconnected,
-		OnResumed: func(from eventstore.Position) { n.reportConnected(fmt.Sprintf("at position %d", from)) },
+		OnResumed: func(from domain.Position) { n.reportConnected(fmt.Sprintf("at position %d", from)) },
 	})
 }
 
 // printEvents is copyEvents for the other formats.
-func (c *call) printEvents(filter client.EventsFilter) (last eventstore.Position, count int, err error) {
+func (c *call) printEvents(filter client.EventsFilter) (last domain.Position, count int, err error) {
 	formatter := &eventFormatter{show: c.printEvent}
 	_, err = c.copyEvents(formatter, filter)
 	return formatter.last, formatter.count, cmp.Or(formatter.failure, err)
@@ -198,7 +199,7 @@ func (c *call) printEvents(filter client.EventsFilter) (last eventstore.Position
 // eventFormatter takes whole lines of NDJSON, and prints their events in another format.
 type eventFormatter struct {
 	show    func(*api.Event) error
-	last    eventstore.Position // of the last printed event
+	last    domain.Position // of the last printed event
 	count   int
 	failure error // why an event could not be printed
 }
@@ -232,7 +233,7 @@ func (w *lineCounter) Write(text []byte) (int, error) {
 
 // eventsBeyond says how to go on after the last event that --limit has allowed, unless no other follows. It asks for one page,
 // because the search for another event could take as long as the whole log.
-func (c *call) eventsBeyond(f client.EventsFilter, last eventstore.Position) []string {
+func (c *call) eventsBeyond(f client.EventsFilter, last domain.Position) []string {
 	next := fmt.Sprint("--from ", last+1)
 	f.Cursor = ""
 	f.Limit = 1

@@ -13,7 +13,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
@@ -70,7 +70,7 @@ func peekCommand(c *cli) *cobra.Command {
 			return c.peekStream(*from, page.routingKey, filter)
 		}
 		err = c.peekQueue(filter)
-		if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == eventstore.ChannelNotFound && past.String() == "" &&
+		if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == domain.ChannelNotFound && past.String() == "" &&
 			filter.State == "" && filter.Cursor == "" && !filter.NoPayload {
 			if channel, missing := c.broker.Channel(c.ctx(), c.args[0]); missing == nil && channel.Stream != nil {
 				return c.peekStream("earliest", page.routingKey, filter)

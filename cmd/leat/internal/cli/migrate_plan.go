@@ -13,6 +13,7 @@ import (
 
 	"leat/api/server"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations"
 )
 
@@ -30,7 +31,7 @@ func planMigration(ctx context.Context, pool *pgxpool.Pool) (migrationResult, er
 		return m, nil
 	}
 	err = eventstore.AwaitUnused(ctx, pool, time.Second)
-	if busy, ok := errors.AsType[*eventstore.Error](err); ok && busy.Code == eventstore.Busy {
+	if busy, ok := errors.AsType[*domain.Error](err); ok && busy.Code == domain.Busy {
 		m.WaitsFor = busy.Message
 		err = nil
 	}

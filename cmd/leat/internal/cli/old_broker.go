@@ -12,7 +12,6 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
@@ -41,8 +40,8 @@ func (c *call) wrapIfOldBroker(broker *client.Client, err error) error {
 	if !ok {
 		return err
 	}
-	noRoute := p.Code == eventstore.MethodNotAllowed || p.Subcode == domain.SubcodeNoRoute
-	if !noRoute && p.Code != eventstore.UnknownField {
+	noRoute := p.Code == domain.MethodNotAllowed || p.Subcode == domain.SubcodeNoRoute
+	if !noRoute && p.Code != domain.UnknownField {
 		return err
 	}
 	if noRoute && slices.Contains(c.args, "") {

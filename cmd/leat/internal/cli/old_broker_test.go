@@ -11,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
@@ -40,11 +39,11 @@ func refusingBroker(t *testing.T, reported string, problem *api.Problem) string 
 func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 	t.Parallel()
 	unknown := func(field, detail string) *api.Problem {
-		p := api.NewProblem(eventstore.UnknownField, field+" "+detail)
+		p := api.NewProblem(domain.UnknownField, field+" "+detail)
 		p.Errors = []api.ProblemItem{{Field: field, Code: p.Code, Detail: detail}}
 		return p
 	}
-	noRoute := api.NewProblem(eventstore.NotFound, "There is nothing at /v1/queues/q/consumers/disconnect. GET /openapi.json lists all addresses.")
+	noRoute := api.NewProblem(domain.NotFound, "There is nothing at /v1/queues/q/consumers/disconnect. GET /openapi.json lists all addresses.")
 	noRoute.Subcode = domain.SubcodeNoRoute
 	noQuery := unknown("scope", "is not a query parameter here; it takes none")
 	noQuery.Subcode = domain.SubcodeNoRoute
@@ -64,7 +63,7 @@ func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 		{"config plan -", old, unknown("points", noField), exitFailed, `points is not a field.*\n  the broker may be too old`},
 		{"config plan -", "", unknown("points", noField), exitFailed, `points is not a field.*\n$`},
 		{"disconnect q bob", version, noRoute, exitNoResult, `^leat: not_found: There is nothing at`},
-		{"disconnect q bob", old, api.NewProblem(eventstore.NotFound, `No consumer "bob" is connected.`), exitNoResult, `^leat: not_found: No consumer`},
+		{"disconnect q bob", old, api.NewProblem(domain.NotFound, `No consumer "bob" is connected.`), exitNoResult, `^leat: not_found: No consumer`},
 	} {
 		got := command(t.Context(), "points: []", append(strings.Fields(c.args), "--url", refusingBroker(t, c.reported, c.problem))...)
 		require.Regexp(t, c.want, got.Errs, c.args)
@@ -76,7 +75,7 @@ func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 // old.
 func TestAnEmptyNameIsNotBlamedOnTheBroker(t *testing.T) {
 	t.Parallel()
-	noRoute := api.NewProblem(eventstore.NotFound, "There is nothing at /v1/channels/. Use /v1/channels.")
+	noRoute := api.NewProblem(domain.NotFound, "There is nothing at /v1/channels/. Use /v1/channels.")
 	noRoute.Subcode = domain.SubcodeNoRoute
 	for _, reported := range []string{"", "1.14.0", version} {
 		got := command(t.Context(), "", "channel", "show", "", "--url", refusingBroker(t, reported, noRoute))

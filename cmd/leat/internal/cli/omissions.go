@@ -5,7 +5,7 @@ import (
 	"reflect"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // reportIncomplete says what a result lacks. It writes to stderr, so that the notes reach the user in every output format,
@@ -61,7 +61,7 @@ func cutsOf(result any) (notes []string) {
 		}
 	}
 	add(resultField[bool](result, "Truncated"), "some messages or events are left out; -o table says which")
-	for _, gap := range resultField[[][2]eventstore.Position](result, "Missing") {
+	for _, gap := range resultField[[][2]domain.Position](result, "Missing") {
 		add(true, "positions %d to %d are missing from the log", gap[0], gap[1])
 	}
 	switch r := result.(type) {

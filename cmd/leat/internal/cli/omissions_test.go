@@ -18,8 +18,8 @@ import (
 	"leat/api"
 	httpapi "leat/api/http"
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore"
 	"leat/eventstore/archive/archivetest"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -357,7 +357,7 @@ func TestLogContinuesIntoTheArchive(t *testing.T) {
 	other := clitest.Serve(t, "--database-url", clitest.Value[api.Status](s.Process, "status").DatabaseURL, "--archive", s.dir)
 	for _, path := range []string{"/v1/events?from=1", "/v1/config/history?since={since}"} {
 		_, text := other.Try("GET "+s.values.Replace(path), "")
-		assert.Equal(t, eventstore.ArchiveDamaged, clitest.Decode[api.Problem](t, text).Code, path)
+		assert.Equal(t, domain.ArchiveDamaged, clitest.Decode[api.Problem](t, text).Code, path)
 	}
 	other.Leat("log", "--from", (manifest.Files[0].To + 1).String())
 }

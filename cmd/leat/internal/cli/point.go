@@ -102,7 +102,7 @@ func pointCommitCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		point, err := c.broker.CommitPoint(c.ctx(), c.args[0], c.args[1], api.PointCommit{Epoch: eventstore.Position(*epoch), Offset: &offset})
+		point, err := c.broker.CommitPoint(c.ctx(), c.args[0], c.args[1], api.PointCommit{Epoch: domain.Position(*epoch), Offset: &offset})
 		return c.printPoint(&point, err)
 	})
 	return cmd

@@ -18,7 +18,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/eventstore/wire"
 )
@@ -45,7 +45,7 @@ type lineEncoder func(line []byte) (message []byte, fault string)
 type publishTotals struct {
 	published, duplicates, refused int
 	maybeUnroutable                int // messages neither copied nor stored in a stream, and so possibly unroutable
-	position                       eventstore.Position
+	position                       domain.Position
 }
 
 // publishLines publishes the lines of in, batch by batch.
@@ -220,7 +220,7 @@ func publishBatch(c *call, b lineBatch, partial bool, sum *publishTotals) error 
 func (b lineBatch) applyLocalDiagnosis(item *api.ProblemItem, index int) {
 	if item != nil && b.errorByIndex[index] != "" {
 		item.Field = ""
-		item.Code = eventstore.InvalidRequest
+		item.Code = domain.InvalidRequest
 		item.Detail = b.errorByIndex[index]
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 var errUnreconciled = &exitError{exitDifferent, "there are differences: leat trace MESSAGE --flow shows what a message has caused"}
@@ -70,7 +70,7 @@ func reconcileCommand(c *cli) *cobra.Command {
 	run := c.withBrokerOrArchive(cmd, func(c *call) error {
 		request.Source, request.Target = c.args[0], c.args[1]
 		request.Since, request.Until = flagIfSet(cmd, "since", &since.Time), flagIfSet(cmd, "until", &until.Time)
-		request.From, request.To = eventstore.Position(*from), eventstore.Position(*to)
+		request.From, request.To = domain.Position(*from), domain.Position(*to)
 		request.Within = flagIfSet(cmd, "within", (*api.Duration)(within))
 		return c.reconcile(request)
 	})

@@ -13,7 +13,7 @@ import (
 
 	"leat/api"
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // The output joins the pages, also when their lists are too long to stay in memory.
@@ -35,10 +35,10 @@ func TestReconcileJoinsPages_Long(t *testing.T) {
 			Apart: []api.ReconciledApart{{Reason: "dead", Channel: "billing", Messages: 1}, {Reason: "dead", Channel: "q" + request.Cursor, Messages: 1}},
 		}
 		for i := range missing {
-			page.Missing = append(page.Missing, api.ReconciledMessage{MessageID: eventstore.MessageID(n*missing + i + 1), State: "acked"})
+			page.Missing = append(page.Missing, api.ReconciledMessage{MessageID: domain.MessageID(n*missing + i + 1), State: "acked"})
 		}
 		if n == 1 {
-			page.Repeated = []api.ReconciledMessage{{MessageID: 50_000, State: "acked", Effects: []eventstore.MessageID{50_001, 50_002}}}
+			page.Repeated = []api.ReconciledMessage{{MessageID: 50_000, State: "acked", Effects: []domain.MessageID{50_001, 50_002}}}
 		}
 		if n+1 < pages {
 			page.NextCursor = strconv.Itoa(n + 1)

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func republishCommand(c *cli) *cobra.Command {
@@ -122,9 +122,9 @@ func (f *republishFlags) request(cmd *cobra.Command, source, target string) (api
 	}
 	ids, err := readRepublishIDs(cmd, f.ids)
 	return api.RepublishRequest{
-		Source: source, Target: target, From: eventstore.Position(f.fromPosition), To: eventstore.Position(f.toPosition),
-		FromOffset: (*eventstore.Offset)(flagIfSet(cmd, "from-offset", &f.fromOffset)),
-		ToOffset:   (*eventstore.Offset)(flagIfSet(cmd, "to-offset", &f.toOffset)),
+		Source: source, Target: target, From: domain.Position(f.fromPosition), To: domain.Position(f.toPosition),
+		FromOffset: (*domain.Offset)(flagIfSet(cmd, "from-offset", &f.fromOffset)),
+		ToOffset:   (*domain.Offset)(flagIfSet(cmd, "to-offset", &f.toOffset)),
 		Since:      nilIfZero(f.since.Time), Until: nilIfZero(f.until.Time), Key: flagIfSet(cmd, "key", &f.routingKey), Rate: f.rate, DryRun: f.dryRun,
 		Wait: api.Duration(f.openTxWait), AckedBy: flagIfSet(cmd, "acked-by", &f.ackedBy), IDs: flagIfSet(cmd, "id", &ids), Again: f.reprocess, Limit: f.limit,
 		SkipRecalled: f.skipRecalled, SkipLinks: f.skipLinks,
@@ -136,7 +136,7 @@ func republishResumeCommand(c *cli) *cobra.Command {
 		Use:   "resume <republish-id>",
 		Short: "Resume a republish where it stopped; another client that still runs it has to stop",
 		RunE: c.withBroker(func(c *call) error {
-			id, err := eventstore.ParsePosition(c.args[0])
+			id, err := domain.ParsePosition(c.args[0])
 			if err != nil {
 				return usageErrorf(c.cmd, "%q is not the id of a republish: leat republish list shows them", c.args[0])
 			}

@@ -14,6 +14,7 @@ import (
 	"leat/api/client"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/eventstore/supervise"
 	"leat/eventstore/wire"
@@ -34,21 +35,21 @@ type archivedRepublish struct {
 	result        api.Republish
 	target        api.Channel
 	logComparison archive.Comparison
-	foreignLogID  eventstore.LogID // the log of the archive, if that is known and is not the broker's
+	foreignLogID  domain.LogID // the log of the archive, if that is known and is not the broker's
 	addProgress   func(int)
 
 	batch      []api.Message
 	batchBytes int
-	atBatch    resumePoint        // where a later run has to begin if the batch is not stored
-	afterBatch resumePoint        // where it has to begin if the batch is stored
-	inFlight   bool               // the batch has been sent, and the broker has not answered
-	targetEnd  *eventstore.Offset // the end of the target without the batch, if it is a stream
+	atBatch    resumePoint    // where a later run has to begin if the batch is not stored
+	afterBatch resumePoint    // where it has to begin if the batch is stored
+	inFlight   bool           // the batch has been sent, and the broker has not answered
+	targetEnd  *domain.Offset // the end of the target without the batch, if it is a stream
 }
 
 // resumePoint is a place among the archived messages. Copies share their event, so only an offset tells them apart.
 type resumePoint struct {
-	position eventstore.Position
-	offset   *eventstore.Offset // nil unless the source is a stream
+	position domain.Position
+	offset   *domain.Offset // nil unless the source is a stream
 }
 
 func resumePointAfter(m *queries.PastMessage) resumePoint {
@@ -106,7 +107,7 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 		err = r.flush()
 	}
 	done()
-	if refusal, ok := errors.AsType[*eventstore.Error](err); ok { // convert the error to the API problem that a broker would return
+	if refusal, ok := errors.AsType[*domain.Error](err); ok { // convert the error to the API problem that a broker would return
 		err = &archiveRefusalError{api.NewProblem(refusal.Code, strings.TrimSpace(refusal.Field+" "+refusal.Message))}
 	}
 	if err != nil && r.atBatch.position > 0 && !request.DryRun {
@@ -145,7 +146,7 @@ func (r *archivedRepublish) resumeLines() []string {
 		lines = []string{
 			fmt.Sprintf("wait a minute, and then run leat channel show %s --field stream.end", terminalSafe(r.request.Target)),
 			fmt.Sprintf("if it prints %d, %s", *r.targetEnd, next),
-			fmt.Sprintf("if it prints %d, go on with %s", *r.targetEnd+eventstore.Offset(len(r.batch)), r.afterBatch.flags()),
+			fmt.Sprintf("if it prints %d, go on with %s", *r.targetEnd+domain.Offset(len(r.batch)), r.afterBatch.flags()),
 			"this holds only if nothing else publishes to the stream",
 		}
 	}
@@ -231,7 +232,7 @@ func (r *archivedRepublish) add(m *queries.PastMessage) error {
 		}
 	}
 	if r.logComparison.Same {
-		message.CausedBy = []eventstore.MessageID{m.ID}
+		message.CausedBy = []domain.MessageID{m.ID}
 	} else if r.foreignLogID != "" {
 		message.Headers = withForeignCause(m.Headers, r.foreignLogID, m.ID)
 	}

@@ -11,14 +11,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // A recall always warns that the log lacks a part of its period. It fails, unless it was to begin wherever the log does.
 func TestExitCodeOfAnIncompleteRecall(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		logBegin eventstore.Position
+		logBegin domain.Position
 		flags    []string
 		want     int
 	}{

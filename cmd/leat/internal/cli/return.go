@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -58,7 +58,7 @@ func (c *call) returnMessages(request api.ReturnRequest) (api.ReturnResult, erro
 	total := api.ReturnResult{Queues: []api.ReturnedToQueue{}, Skipped: []api.SkippedReturns{}, Failed: []api.FailedReturn{}}
 	err := batchedCommand[api.ReturnResult]{
 		name: "return", pastTense: "returned",
-		send: func(ids []eventstore.MessageID, progress func(api.ReturnResult)) (api.ReturnResult, error) {
+		send: func(ids []domain.MessageID, progress func(api.ReturnResult)) (api.ReturnResult, error) {
 			request.IDs = ids
 			return c.broker.Return(c.ctx(), c.args[0], request, progress)
 		},

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -162,7 +162,7 @@ func (c *call) receipts() ([]string, error) {
 // consumer has.
 func (c *call) receiptsForMessages(given []string) (receipts []string, refused []api.FailedReceipt, err error) {
 	for _, text := range given {
-		id, err := eventstore.ParseMessageID(text)
+		id, err := domain.ParseMessageID(text)
 		if err != nil { // not a message id: pass it on as a receipt
 			receipts = append(receipts, text)
 			continue
@@ -170,18 +170,18 @@ func (c *call) receiptsForMessages(given []string) (receipts []string, refused [
 		message, err := c.broker.Message(c.ctx(), id)
 		problem, ok := errors.AsType[*api.Problem](err)
 		switch {
-		case ok && problem.Code == eventstore.MessageNotFound:
-			refused = append(refused, api.FailedReceipt{Receipt: text, Code: eventstore.ReceiptUnknown, Detail: problem.Detail})
+		case ok && problem.Code == domain.MessageNotFound:
+			refused = append(refused, api.FailedReceipt{Receipt: text, Code: domain.ReceiptUnknown, Detail: problem.Detail})
 			continue
 		case err != nil:
 			return nil, nil, err
 		case message.Delivery == 0:
 			refused = append(refused, api.FailedReceipt{
-				Receipt: text, Code: eventstore.ReceiptUnknown, Detail: "No consumer has the message. Its state is " + message.State + ".",
+				Receipt: text, Code: domain.ReceiptUnknown, Detail: "No consumer has the message. Its state is " + message.State + ".",
 			})
 			continue
 		}
-		receipts = append(receipts, eventstore.Receipt{Delivery: message.Delivery, Message: id}.String())
+		receipts = append(receipts, domain.Receipt{Delivery: message.Delivery, Message: id}.String())
 	}
 	return receipts, refused, nil
 }

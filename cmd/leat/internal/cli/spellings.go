@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -80,12 +80,12 @@ func translatorOf(cmd *cobra.Command, flag *pflag.Flag, args []string) func(stri
 }
 
 // offsetArg parses the positional argument at the given index as a stream offset.
-func (c *call) offsetArg(argument int) (eventstore.Offset, error) {
+func (c *call) offsetArg(argument int) (domain.Offset, error) {
 	n, err := literal.Int(c.args[argument])
 	if err != nil || n < 0 {
 		return 0, usageErrorf(c.cmd, "%q is not an offset", c.args[argument])
 	}
-	return eventstore.Offset(n), nil
+	return domain.Offset(n), nil
 }
 
 func isFlag(cmd *cobra.Command, text string) bool {

@@ -30,23 +30,23 @@ func TestAdviceFollowsTheSubcode(t *testing.T) {
 	for _, c := range []struct {
 		args    string
 		route   string // a request that causes the error, if the command does not
-		code    eventstore.Code
+		code    domain.Code
 		subcode string
 		printed string
 	}{
-		{"poll s", "", eventstore.ChannelNotFound, domain.SubcodeWrongKind, noAdvice},
-		{"poll x", "", eventstore.ChannelNotFound, domain.SubcodeWrongKind, noAdvice},
-		{"point create q p", "", eventstore.ChannelNotFound, domain.SubcodeWrongKind, noAdvice},
-		{"point create q p", "GET /v1/streams/q/messages", eventstore.ChannelNotFound, domain.SubcodeWrongKind, noAdvice},
-		{"point create none p", "", eventstore.ChannelNotFound, "", `see leat channel list`},
-		{"pause s", "", eventstore.InvalidField, domain.SubcodeWrongKind, `name one of its points too`},
-		{"publish q 1 --key a --expected-version 0", "", eventstore.InvalidField, domain.SubcodeNotVersioned, versioned},
-		{"publish s 1 --key a --expected-version 0", "", eventstore.InvalidField, domain.SubcodeNotVersioned, versioned},
-		{"key show s a", "", eventstore.InvalidField, domain.SubcodeNotVersioned, versioned},
-		{"log --from 1", "", eventstore.EventsGone, domain.SubcodeGap, `--across-gaps reads the rest`},
-		{"disconnect q bob", "", eventstore.NotFound, domain.SubcodeNoConsumer, `leat consumers q lists their names`},
-		{"dead-letters recover q --id 1", "GET /v1/later", eventstore.NotFound, domain.SubcodeNoRoute, tooOld},
-		{"dead-letters recover q --id 1", "GET /v1/later?id=1", eventstore.UnknownField, domain.SubcodeNoRoute, tooOld},
+		{"poll s", "", domain.ChannelNotFound, domain.SubcodeWrongKind, noAdvice},
+		{"poll x", "", domain.ChannelNotFound, domain.SubcodeWrongKind, noAdvice},
+		{"point create q p", "", domain.ChannelNotFound, domain.SubcodeWrongKind, noAdvice},
+		{"point create q p", "GET /v1/streams/q/messages", domain.ChannelNotFound, domain.SubcodeWrongKind, noAdvice},
+		{"point create none p", "", domain.ChannelNotFound, "", `see leat channel list`},
+		{"pause s", "", domain.InvalidField, domain.SubcodeWrongKind, `name one of its points too`},
+		{"publish q 1 --key a --expected-version 0", "", domain.InvalidField, domain.SubcodeNotVersioned, versioned},
+		{"publish s 1 --key a --expected-version 0", "", domain.InvalidField, domain.SubcodeNotVersioned, versioned},
+		{"key show s a", "", domain.InvalidField, domain.SubcodeNotVersioned, versioned},
+		{"log --from 1", "", domain.EventsGone, domain.SubcodeGap, `--across-gaps reads the rest`},
+		{"disconnect q bob", "", domain.NotFound, domain.SubcodeNoConsumer, `leat consumers q lists their names`},
+		{"dead-letters recover q --id 1", "GET /v1/later", domain.NotFound, domain.SubcodeNoRoute, tooOld},
+		{"dead-letters recover q --id 1", "GET /v1/later?id=1", domain.UnknownField, domain.SubcodeNoRoute, tooOld},
 	} {
 		t.Run(cmp.Or(c.route, c.args), func(t *testing.T) {
 			args := strings.Fields(c.args)

@@ -13,6 +13,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func traceCommand(c *cli) *cobra.Command {
@@ -212,7 +213,7 @@ func eventLocation(m api.LineageMessage, e api.Event) string {
 }
 
 // messageID parses the first argument: a message id, or a receipt, which has one.
-func (c *call) messageID() (eventstore.MessageID, error) {
+func (c *call) messageID() (domain.MessageID, error) {
 	id, err := parseMessageID(c.args[0])
 	if err != nil {
 		return 0, &usageError{c.cmd, err}
@@ -220,16 +221,16 @@ func (c *call) messageID() (eventstore.MessageID, error) {
 	return id, nil
 }
 
-func parseMessageID(text string) (eventstore.MessageID, error) {
-	if receipt, err := eventstore.ParseReceipt(text); err == nil {
+func parseMessageID(text string) (domain.MessageID, error) {
+	if receipt, err := domain.ParseReceipt(text); err == nil {
 		return receipt.Message, nil
 	}
-	return eventstore.ParseMessageID(text)
+	return domain.ParseMessageID(text)
 }
 
 // describeEvent describes an event of a message.
 func describeEvent(m api.LineageMessage, e api.Event) string {
-	switch eventstore.Kind(e.Kind) {
+	switch domain.Kind(e.Kind) {
 	case eventstore.MessagePublished:
 		if m.ParentMessageID != 0 {
 			return fmt.Sprintf("published as correction of %d%s", m.ParentMessageID, dueAndExpiryText(e))
@@ -328,7 +329,7 @@ type eventData struct {
 	Cause                          string
 	To                             any // a channel, or a list of positions
 	Admitted, Snoozed, Kept, Retry bool
-	Correction                     eventstore.MessageID
+	Correction                     domain.MessageID
 	Paused                         string // why a queue was paused
 }
 

@@ -10,12 +10,12 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/queries"
 )
 
 // readFlow reads pages until it has the filter's limit of messages, or all of them. It returns them in the order of their ids.
-func (c *call) readFlow(id eventstore.MessageID, f client.FlowFilter) (api.Flow, error) {
+func (c *call) readFlow(id domain.MessageID, f client.FlowFilter) (api.Flow, error) {
 	flow := api.Flow{MessageID: id, Messages: []api.FlowMessage{}}
 	for {
 		page, err := c.broker.Flow(c.ctx(), id, f)
@@ -41,7 +41,7 @@ func (c *call) readFlow(id eventstore.MessageID, f client.FlowFilter) (api.Flow,
 	}
 }
 
-func (c *call) showFlow(id eventstore.MessageID, f client.FlowFilter, wait client.FlowWaitConfig) error {
+func (c *call) showFlow(id domain.MessageID, f client.FlowFilter, wait client.FlowWaitConfig) error {
 	var (
 		awaited api.Flow
 		failure error
@@ -160,7 +160,7 @@ func derivationText(how string) string {
 }
 
 // parentAndCausesText lists a message's parent and all its causes. The tree can show only one of them.
-func parentAndCausesText(how string, parent eventstore.MessageID, causes []eventstore.MessageID) string {
+func parentAndCausesText(how string, parent domain.MessageID, causes []domain.MessageID) string {
 	var parts []string
 	if parent != 0 {
 		parts = append(parts, fmt.Sprintf("%s %d", how, parent))
@@ -171,14 +171,14 @@ func parentAndCausesText(how string, parent eventstore.MessageID, causes []event
 	return cmp.Or(strings.Join(parts, "; "), emptyCell)
 }
 
-func idList(ids []eventstore.MessageID) string {
+func idList(ids []domain.MessageID) string {
 	return strings.ReplaceAll(api.FormatCauses(ids), ",", ", ")
 }
 
 // flowNode is a message with the edges that lead to it.
 type flowNode struct {
-	id, parent eventstore.MessageID
-	causes     []eventstore.MessageID
+	id, parent domain.MessageID
+	causes     []domain.MessageID
 }
 
 // treeLine is one line of a drawn tree: a node's index, and its id prefixed with the branch characters.
@@ -193,11 +193,11 @@ const maxTreeIndentDepth = 12
 // drawTree puts each node below its parent, or else below its latest cause. The nodes are in the order of their ids.
 func drawTree(nodes []flowNode) (lines []treeLine) {
 	const top = -1
-	index := map[eventstore.MessageID]int{}
+	index := map[domain.MessageID]int{}
 	below := map[int][]int{}
 	for i, n := range nodes {
 		above := top
-		for _, id := range slices.Concat(n.causes, []eventstore.MessageID{n.parent}) {
+		for _, id := range slices.Concat(n.causes, []domain.MessageID{n.parent}) {
 			if j, shown := index[id]; shown {
 				above = j
 			}

@@ -8,7 +8,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 )
 
@@ -17,7 +17,7 @@ import (
 const maxFlowProofMessages = 1000
 
 // writeFlowProof prints or saves the proof of a message's flow: the messages connected to it by causes and copies.
-func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string) error {
+func (c *call) writeFlowProof(id domain.MessageID, scope, checkpoint string) error {
 	t, err := c.readProofAnchors(checkpoint)
 	if err != nil {
 		return err
@@ -30,13 +30,13 @@ func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string)
 	if err != nil {
 		return err
 	}
-	var others []eventstore.MessageID
+	var others []domain.MessageID
 	for _, m := range flow.Messages {
 		others = append(others, m.MessageID)
 	}
-	proof, err := evidence.ProveFlow(&own, others, func(id eventstore.MessageID, since int64) (*evidence.Proof, error) {
+	proof, err := evidence.ProveFlow(&own, others, func(id domain.MessageID, since int64) (*evidence.Proof, error) {
 		proof, err := c.broker.Proof(c.ctx(), id, since)
-		if p, ok := errors.AsType[*api.Problem](err); ok && (p.Code == eventstore.NotFound || p.Code == eventstore.EventsGone) {
+		if p, ok := errors.AsType[*api.Problem](err); ok && (p.Code == domain.NotFound || p.Code == domain.EventsGone) {
 			return nil, nil // skip the message: it is not signed yet, or retention has just dropped it
 		}
 		return &proof, err
@@ -63,7 +63,7 @@ func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string)
 }
 
 // nonCausalMessagesText returns the phrase for n related messages that are neither causes nor effects of the given message.
-func nonCausalMessagesText(n int, of eventstore.MessageID) string {
+func nonCausalMessagesText(n int, of domain.MessageID) string {
 	return fmt.Sprintf("%s that neither led to message %d nor followed from it", pluralize(n, "other message"), of)
 }
 

@@ -15,7 +15,6 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 )
@@ -28,12 +27,12 @@ func TestDrawTree(t *testing.T) {
 		}
 		return lines
 	}
-	by := func(ids ...eventstore.MessageID) []eventstore.MessageID { return ids }
+	by := func(ids ...domain.MessageID) []domain.MessageID { return ids }
 	require.Equal(t, []string{"2", "├─ 3", "│  └─ 6", "└─ 4", "   └─ 7", "5"},
 		draw(flowNode{2, 0, by(1)}, flowNode{3, 2, nil}, flowNode{4, 2, nil}, flowNode{5, 0, nil}, flowNode{6, 3, by(5)}, flowNode{7, 0, by(3, 4)}))
 
 	var chain []flowNode
-	for id := range eventstore.MessageID(1000) {
+	for id := range domain.MessageID(1000) {
 		chain = append(chain, flowNode{id + 1, id, nil})
 	}
 	require.Equal(t, strings.Repeat("   ", maxTreeIndentDepth)+"…  1000", draw(chain...)[999])
@@ -143,7 +142,7 @@ func TestFlowProofAcrossSeals_Long(t *testing.T) {
 	require.NoError(t, err)
 	own := clitest.Decode[api.Proof](t, []byte(a.proof(a.eve).Out))
 	seals := 2 // grow and seal the log before each of the next two proof requests
-	proof, err := evidence.ProveFlow(&own, []eventstore.MessageID{effect}, func(id eventstore.MessageID, since int64) (*evidence.Proof, error) {
+	proof, err := evidence.ProveFlow(&own, []domain.MessageID{effect}, func(id domain.MessageID, since int64) (*evidence.Proof, error) {
 		if seals--; seals >= 0 {
 			a.Publishf("orders", `{"payload":1}`)
 			a.Leat("log", "seal")

@@ -12,6 +12,7 @@ import (
 	"leat/api"
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -20,7 +21,7 @@ import (
 func TestG6Trace(t *testing.T) {
 	t.Parallel()
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.Local)
-	event := func(kind eventstore.Kind, data string) api.Event {
+	event := func(kind domain.Kind, data string) api.Event {
 		return api.Event{At: at, Kind: string(kind), Actor: "someone", Data: json.RawMessage(data), DueAt: &at}
 	}
 	family := api.Lineage{MessageID: 7, OriginMessageID: 1, Messages: []api.LineageMessage{
@@ -100,7 +101,7 @@ func TestParkingIsDescribed(t *testing.T) {
 
 func TestAboutRanges(t *testing.T) {
 	t.Parallel()
-	e := api.Event{Channel: "q", Ranges: [][2]eventstore.MessageID{{1, 100}, {205, 300}}, Data: json.RawMessage(`{"reason":"circuit_open"}`)}
+	e := api.Event{Channel: "q", Ranges: [][2]domain.MessageID{{1, 100}, {205, 300}}, Data: json.RawMessage(`{"reason":"circuit_open"}`)}
 	require.Equal(t, "q 1-100 205-300 (circuit_open)", eventSummary(e))
 	require.Equal(t, "q", eventSummary(api.Event{Channel: "q", Data: json.RawMessage(`{"cause":"link","to":[1,2]}`)}))
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func verifyCommand(c *cli) *cobra.Command {
@@ -68,7 +68,7 @@ type verifyFlags struct {
 
 func (v *verifyFlags) check(cmd *cobra.Command) error {
 	given := cmd.Flags().Changed
-	_, bad := eventstore.ParseDigest(v.expectedDigest)
+	_, bad := domain.ParseDigest(v.expectedDigest)
 	switch {
 	case v.maxDifferences < 1 || v.maxDifferences > 1000:
 		return usageErrorf(cmd, "--limit must be from 1 to 1000")

@@ -15,6 +15,7 @@ import (
 	httpapi "leat/api/http"
 	"leat/api/server"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
 	"leat/projections"
 	"leat/queries"
@@ -82,19 +83,19 @@ func (d directMaintainer) Progress(ctx context.Context) (done, total int64, err 
 func (d directMaintainer) VerifyLog(ctx context.Context, cursor, expect string) (api.ChainPage, error) {
 	store := eventstore.New(d.pool)
 	var (
-		after  eventstore.ChainPoint
-		digest *eventstore.Digest
+		after  domain.ChainPoint
+		digest *domain.Digest
 		err    error
 	)
 	after, err = store.ChainStart(ctx)
 	if cursor != "" {
-		after, err = eventstore.ParseChainPoint(cursor)
+		after, err = domain.ParseChainPoint(cursor)
 	}
 	if err != nil {
 		return api.ChainPage{}, err
 	}
 	if expect != "" {
-		d, err := eventstore.ParseDigest(expect)
+		d, err := domain.ParseDigest(expect)
 		if err != nil {
 			return api.ChainPage{}, err
 		}

@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func alterCommand(c *cli) *cobra.Command {
@@ -127,8 +127,8 @@ func cancelCommand(c *cli) *cobra.Command {
 }
 
 // secondArgMessageID parses the second positional argument as a message id.
-func (c *call) secondArgMessageID() (eventstore.MessageID, error) {
-	id, err := eventstore.ParseMessageID(c.args[1])
+func (c *call) secondArgMessageID() (domain.MessageID, error) {
+	id, err := domain.ParseMessageID(c.args[1])
 	if err != nil {
 		return 0, &usageError{c.cmd, err}
 	}

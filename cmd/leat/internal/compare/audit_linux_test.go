@@ -12,7 +12,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/cmd/leat/internal/bench"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -24,7 +24,7 @@ const (
 
 // auditSample is the last order of a batch. When it was published, that whole batch was in the queue.
 type auditSample struct {
-	id  eventstore.MessageID
+	id  domain.MessageID
 	key string
 }
 
@@ -36,8 +36,8 @@ func (a *arena) startAudited(program string, orders int) *contestant {
 	require.NoError(b, err)
 	_, err = on.http.DeclareChannel(ctx, "steps", api.ChannelSpec{Kind: spec.Stream})
 	require.NoError(b, err)
-	var end eventstore.Position
-	publish := func(channel string, messages ...api.Message) eventstore.MessageID {
+	var end domain.Position
+	publish := func(channel string, messages ...api.Message) domain.MessageID {
 		result, err := on.http.PublishBatch(ctx, channel, client.Batch{Messages: messages})
 		require.NoError(b, err)
 		end = result.Position
@@ -51,7 +51,7 @@ func (a *arena) startAudited(program string, orders int) *contestant {
 		last := publish("orders", messages...)
 		on.samples = append(on.samples, auditSample{last, messages[auditBatch-1].RoutingKey})
 		for range auditFlow - 1 {
-			last = publish("steps", api.Message{Payload: payload, CausedBy: []eventstore.MessageID{last}})
+			last = publish("steps", api.Message{Payload: payload, CausedBy: []domain.MessageID{last}})
 		}
 		deliveries, err := on.http.Poll(ctx, "orders", api.PollRequest{Max: auditBatch})
 		require.NoError(b, expectMessages(auditBatch, len(deliveries), err))
@@ -66,7 +66,7 @@ func (a *arena) startAudited(program string, orders int) *contestant {
 }
 
 // awaitIndexes waits until a broker has indexed its log up to a position.
-func (a *arena) awaitIndexes(on *contestant, end eventstore.Position) {
+func (a *arena) awaitIndexes(on *contestant, end domain.Position) {
 	ctx := a.b.Context()
 	require.Eventually(a.b, func() bool {
 		if status, err := on.http.Status(ctx); err != nil || len(status.Backfills) > 0 {

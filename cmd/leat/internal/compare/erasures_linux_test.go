@@ -12,8 +12,8 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -82,7 +82,7 @@ func (l *erasureLoad) requireErasedIn(tb testing.TB, dir string) {
 	}, 10*time.Minute, time.Second, "erasures are still pending")
 	for _, d := range l.erased {
 		var stored string
-		position := eventstore.Position(d.MessageID)
+		position := domain.Position(d.MessageID)
 		require.NoError(tb, archive.Search(tb.Context(), dir, archive.Filter{From: position, To: position}, func(_ *api.Event, line []byte) (bool, error) {
 			stored = string(line)
 			return false, nil

@@ -23,7 +23,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/cmd/leat/internal/bench"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -107,7 +107,7 @@ type fleet struct {
 	disconnects atomic.Int64
 
 	mu       sync.Mutex
-	arrivals map[eventstore.MessageID]arrival
+	arrivals map[domain.MessageID]arrival
 }
 
 // arrival is the first delivery of a message.
@@ -119,7 +119,7 @@ type arrival struct {
 // startFleet connects a worker to each queue, and at least eight in all.
 func (a *arena) startFleet(on *contestant, queues []string) *fleet {
 	broker := a.separateClient(on)
-	f := &fleet{address: on.httpAddress, queues: queues, arrivals: map[eventstore.MessageID]arrival{}}
+	f := &fleet{address: on.httpAddress, queues: queues, arrivals: map[domain.MessageID]arrival{}}
 	workers := max(8, len(queues))
 	var connected atomic.Int64
 	f.stop = a.inBackground(workers, func(ctx context.Context, n int) {

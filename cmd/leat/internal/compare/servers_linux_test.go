@@ -25,7 +25,7 @@ import (
 
 	"leat/api/client"
 	"leat/cmd/leat/internal/bench"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 	"leat/migrations/pgserver"
 )
@@ -53,8 +53,8 @@ type contestant struct {
 	statementLog string            // PostgreSQL's log file
 	program      string            // the broker to start for each turn
 
-	filled   bool                // it has the messages of the workloads that read
-	exportTo eventstore.Position // the end of those that are exported
+	filled   bool            // it has the messages of the workloads that read
+	exportTo domain.Position // the end of those that are exported
 
 	// Counters at the end of the last turn.
 	history      historyWork

@@ -26,6 +26,7 @@ import (
 	"leat/cmd/leat/internal/cli"
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -203,7 +204,7 @@ func stateRows(*testing.T) string {
 	var rows [][]string
 	for n := range 1000 {
 		state := fmt.Sprintf("LE%03d", n)
-		if e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(&pgconn.PgError{Code: state})); ok && e.Code != eventstore.Internal {
+		if e, ok := errors.AsType[*domain.Error](eventstore.FromPg(&pgconn.PgError{Code: state})); ok && e.Code != domain.Internal {
 			rows = append(rows, []string{code(state), code(string(e.Code)), api.Codes()[e.Code].Title})
 		}
 	}

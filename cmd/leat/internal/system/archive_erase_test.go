@@ -14,6 +14,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/archive/archivetest"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -75,12 +76,12 @@ func messageOf(p *process, text string) string {
 
 // dropExpired runs retention until it drops something. The projections and open transactions of a running broker
 // may hold it back for a while.
-func dropExpired(t *testing.T, pool *pgxpool.Pool) eventstore.Position {
+func dropExpired(t *testing.T, pool *pgxpool.Pool) domain.Position {
 	t.Helper()
 	retention := eventstore.Retention{Store: eventstore.New(pool), Age: 1}
 	for deadline := time.Now().Add(timeout); ; pauseFor(t.Context(), 100*time.Millisecond) {
 		dropped, err := retention.Drop(t.Context())
-		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
+		if !errors.Is(err, &domain.Error{Code: domain.Busy}) {
 			require.NoError(t, err)
 		}
 		if dropped > 0 {

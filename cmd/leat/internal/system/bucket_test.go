@@ -23,6 +23,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/archive/archivetest"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -382,7 +383,7 @@ func continuousArchive(t *testing.T, p prefix) {
 	retention := eventstore.Retention{Store: eventstore.New(pool), Age: 1}
 	state, err := retention.State(t.Context())
 	require.NoError(t, err)
-	require.True(t, slices.ContainsFunc(state.Partitions[0].Pins, func(pin eventstore.LogPin) bool { return pin.What == "unarchived" }))
+	require.True(t, slices.ContainsFunc(state.Partitions[0].Pins, func(pin domain.LogPin) bool { return pin.What == "unarchived" }))
 	dropped, err := retention.Drop(t.Context())
 	require.NoError(t, err)
 	require.Zero(t, dropped)

@@ -13,7 +13,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 	"leat/migrations/pgserver"
 )
@@ -60,11 +60,11 @@ type site struct {
 	kafka    *kafkaTopic
 
 	keepsRunning bool
-	mirrored     []string             // all that was published to the mirrored stream
-	lastID       eventstore.MessageID // the highest that was given out
-	end          eventstore.Offset    // of the stream "s"
-	lost         bool                 // this round has lost the last message of "s"
-	overwritten  bool                 // an SQL caller has given that message's offset to another one
+	mirrored     []string         // all that was published to the mirrored stream
+	lastID       domain.MessageID // the highest that was given out
+	end          domain.Offset    // of the stream "s"
+	lost         bool             // this round has lost the last message of "s"
+	overwritten  bool             // an SQL caller has given that message's offset to another one
 }
 
 func newSite(t *testing.T, way wayToComeUp) *site {
@@ -116,13 +116,13 @@ func (s *site) call(args ...string) []byte {
 	return []byte(got.Out)
 }
 
-func (s *site) publish(stream, payload string) eventstore.MessageID {
+func (s *site) publish(stream, payload string) domain.MessageID {
 	id := clitest.Decode[api.PublishResult](s, s.call("publish", stream, payload, "--dedup-id", payload)).Messages[0].MessageID
 	s.lastID = max(s.lastID, id)
 	return id
 }
 
-func (s *site) append(payload string) eventstore.MessageID {
+func (s *site) append(payload string) domain.MessageID {
 	s.end++
 	return s.publish("s", fmt.Sprint(payload, "-", s.lastID))
 }
@@ -167,7 +167,7 @@ func (s *site) leave() {
 	s.endpoint.Cut()
 }
 
-func (s *site) read(epoch eventstore.Position, from eventstore.Offset) (api.StreamPage, error) {
+func (s *site) read(epoch domain.Position, from domain.Offset) (api.StreamPage, error) {
 	c, err := client.New(s.broker.URL, client.Options{})
 	require.NoError(s, err)
 	defer c.Close()

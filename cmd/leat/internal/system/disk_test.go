@@ -21,6 +21,7 @@ import (
 	"leat/api/client"
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -69,7 +70,7 @@ func TestFullDisk(t *testing.T) {
 		status, problem = publish()
 	}
 	require.Equal(t, http.StatusServiceUnavailable, status)
-	require.Equal(t, eventstore.DiskFull, problem.Code)
+	require.Equal(t, domain.DiskFull, problem.Code)
 	require.False(t, problem.Uncertain)
 
 	server, err := client.New(broker.URL, client.Options{})
@@ -110,7 +111,7 @@ func TestDiskLow(t *testing.T) {
 	payload := make([]byte, 500_000)
 	_, err = rand.Read(payload)
 	require.NoError(t, err)
-	publish := func(channel string) (status int, code eventstore.Code) {
+	publish := func(channel string) (status int, code domain.Code) {
 		response, err := http.Post(broker.URL+"/v1/channels/"+channel+"/messages", "application/octet-stream", bytes.NewReader(payload))
 		require.NoError(t, err)
 		defer func() { _ = response.Body.Close() }()
@@ -121,15 +122,15 @@ func TestDiskLow(t *testing.T) {
 	require.Eventually(t, func() bool {
 		status, code := publish("q")
 		require.Contains(t, []int{http.StatusCreated, http.StatusServiceUnavailable}, status)
-		return code == eventstore.DiskLow
+		return code == domain.DiskLow
 	}, time.Minute, 20*time.Millisecond)
 	for _, channel := range []string{"q", "f", "s"} {
 		status, code := publish(channel)
 		require.Equal(t, http.StatusServiceUnavailable, status)
-		require.Equal(t, eventstore.DiskLow, code)
+		require.Equal(t, domain.DiskLow, code)
 	}
 	_, err = pool.Exec(t.Context(), `select leat.publish('q', 'x')`)
-	require.ErrorIs(t, eventstore.FromPg(err), &eventstore.Error{Code: eventstore.DiskLow})
+	require.ErrorIs(t, eventstore.FromPg(err), &domain.Error{Code: domain.DiskLow})
 
 	broker.Leat("nack", "q", deliver(broker, "q").Receipt, "--action", "deadLetter")
 	broker.Leat("dead-letters", "recover", "q", "--all")
@@ -156,7 +157,7 @@ func TestDiskLow(t *testing.T) {
 	<-time.After(2 * time.Second) // wait for the broker's next disk check
 	status, code := publish("q")
 	require.Equal(t, http.StatusServiceUnavailable, status)
-	require.Equal(t, eventstore.DiskLow, code)
+	require.Equal(t, domain.DiskLow, code)
 	require.True(t, clitest.Value[api.Status](other, "status").Disk.Low)
 	other.Stop(syscall.SIGTERM)
 
@@ -197,7 +198,7 @@ func TestDiskLowInTime(t *testing.T) {
 				assert.NoError(t, json.NewDecoder(response.Body).Decode(&problem))
 				_ = response.Body.Close()
 				if response.StatusCode != http.StatusCreated {
-					assert.Equal(t, eventstore.DiskLow, problem.Code, problem.Detail)
+					assert.Equal(t, domain.DiskLow, problem.Code, problem.Detail)
 					return
 				}
 			}

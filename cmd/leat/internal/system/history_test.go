@@ -25,7 +25,7 @@ import (
 	"leat/api"
 	"leat/cmd/leat/internal/clitest"
 	"leat/commands"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
 	"leat/migrations/pgserver"
 )
@@ -57,10 +57,10 @@ type longLog struct {
 
 // moment is a sample point for historical queries: a log position at which a batch of orders was waiting in the queue.
 type moment struct {
-	position eventstore.MessageID
+	position domain.MessageID
 	at       time.Time
-	key      string               // routing key of one of these orders
-	flow     eventstore.MessageID // the middle of a chain of causes
+	key      string           // routing key of one of these orders
+	flow     domain.MessageID // the middle of a chain of causes
 }
 
 // TestHistory implements make history. It prints the cost of historical queries on a long log. It checks their results,
@@ -205,7 +205,7 @@ func (l *longLog) writeBatch(ctx context.Context, broker *commands.Broker, n int
 	published := time.Now()
 	messages = slices.Clone(messages)
 	for i, order := range orders.Messages {
-		messages[i].CausedBy = []eventstore.MessageID{order.MessageID}
+		messages[i].CausedBy = []domain.MessageID{order.MessageID}
 	}
 	if _, err := broker.Publish(ctx, commands.PublishRequest{Channel: "invoices", Messages: messages}); err != nil {
 		return err
@@ -214,13 +214,13 @@ func (l *longLog) writeBatch(ctx context.Context, broker *commands.Broker, n int
 		return err
 	}
 	*sample = moment{position: orders.Messages[l.batch-1].MessageID, at: published, key: messages[0].RoutingKey}
-	var causes []eventstore.MessageID
+	var causes []domain.MessageID
 	for i := range historyFlow {
 		step, err := broker.Publish(ctx, commands.PublishRequest{Channel: "steps", Messages: []commands.Message{{Payload: []byte("{}"), CausedBy: causes}}})
 		if err != nil {
 			return err
 		}
-		if causes = []eventstore.MessageID{step.Messages[0].MessageID}; i == historyFlow/2 {
+		if causes = []domain.MessageID{step.Messages[0].MessageID}; i == historyFlow/2 {
 			sample.flow = causes[0]
 		}
 	}

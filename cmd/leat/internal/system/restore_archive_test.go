@@ -21,8 +21,8 @@ import (
 	"leat/api"
 	"leat/api/server"
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -140,7 +140,7 @@ func TestRestoreResumes(t *testing.T) {
 	require.Equal(t, exitFailed, early.Wait())
 	require.Contains(t, early.Log(), "unfinished restore")
 
-	position, err := eventstore.ParsePosition(until)
+	position, err := domain.ParsePosition(until)
 	require.NoError(t, err)
 	restore, err := archive.NewRestore(t.Context(), archive.RestoreConfig{Dir: dir, Until: position})
 	require.NoError(t, err)

@@ -18,7 +18,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/cmd/leat/internal/clitest"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -71,9 +71,9 @@ func newDatabase(t *testing.T, server, name string) string {
 
 // past holds values recorded while filling a broker with test data, for the test to check after a restore.
 type past struct {
-	epoch   eventstore.Position // the stream's epoch
-	receipt string              // receipt of a leased message
-	last    eventstore.Position
+	epoch   domain.Position // the stream's epoch
+	receipt string          // receipt of a leased message
+	last    domain.Position
 }
 
 // lived fills a broker. A queue has messages that are ready, leased, dead, delayed and
@@ -129,7 +129,7 @@ const writeRows = `insert into watermill_orders (uuid, payload, metadata, transa
 	select n, '1', '{}', pg_current_xact_id() from generate_series(1, 3) n`
 
 // page reads a stream from an offset in an epoch.
-func page(t *testing.T, p *process, epoch eventstore.Position, from string) (api.StreamPage, error) {
+func page(t *testing.T, p *process, epoch domain.Position, from string) (api.StreamPage, error) {
 	t.Helper()
 	c, err := client.New(p.URL, client.Options{})
 	require.NoError(t, err)
@@ -143,7 +143,7 @@ func changed(t *testing.T, err error) *api.Problem {
 	t.Helper()
 	var problem *api.Problem
 	require.ErrorAs(t, err, &problem)
-	require.Equal(t, eventstore.EpochChanged, problem.Code)
+	require.Equal(t, domain.EpochChanged, problem.Code)
 	return problem
 }
 
@@ -173,7 +173,7 @@ func TestRestoredFromDump(t *testing.T) {
 		use.run("psql", "--quiet", "--set", "ON_ERROR_STOP=1", "--file", late, to)
 		p := serveProcess(t, "--database-url", to)
 		now := restored(t, p, known)
-		for _, epoch := range []eventstore.Position{known.epoch, now, 0} {
+		for _, epoch := range []domain.Position{known.epoch, now, 0} {
 			got, err := page(t, p, epoch, "15")
 			require.NoError(t, err)
 			require.Equal(t, now, got.Epoch)
@@ -228,7 +228,7 @@ func TestRestoredFromDump(t *testing.T) {
 
 // restored checks that a broker has noticed and logged the restore of its database. It
 // returns the new epoch of the stream.
-func restored(t *testing.T, p *process, known past) eventstore.Position {
+func restored(t *testing.T, p *process, known past) domain.Position {
 	t.Helper()
 	require.NotNil(t, p.Line(restoredLine))
 	status := clitest.Value[api.Status](p, "status")
@@ -277,7 +277,7 @@ func goesOn(t *testing.T, p *process, address string, known past) {
 	t.Helper()
 	p.Leat("ack", "jobs", known.receipt)
 	sent := clitest.Value[api.PublishResult](p, "publish", "jobs", "new")
-	require.Greater(t, eventstore.Position(sent.Messages[0].MessageID), known.last)
+	require.Greater(t, domain.Position(sent.Messages[0].MessageID), known.last)
 	republish := clitest.Value[api.RepublishPage](p, "republish", "list").Republishes[0]
 	require.Zero(t, republish.Messages)
 	p.Leat("republish", "resume", republish.ID.String())

@@ -16,6 +16,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/projections/testdata/invariants"
 )
 
@@ -101,14 +102,14 @@ func (a *responses) publication(name string) *publication {
 }
 
 // erasable picks the messages to erase now: one in 20 of those with a confirmed id.
-func (a *responses) erasable() (ids []eventstore.MessageID) {
+func (a *responses) erasable() (ids []domain.MessageID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, m := range a.sent {
 		if m.id%20 == 1 && !m.erased && len(ids) < 10 {
 			m.erased = true
 			a.erased[m.id] = m
-			ids = append(ids, eventstore.MessageID(m.id))
+			ids = append(ids, domain.MessageID(m.id))
 		}
 	}
 	return ids
@@ -210,7 +211,7 @@ type logCheck struct {
 
 // after is the state transition table of a message. It maps each kind of event to the states in which it is valid, and
 // to the resulting state.
-var after = map[eventstore.Kind]struct {
+var after = map[domain.Kind]struct {
 	before []string
 	state  string
 }{
@@ -228,7 +229,7 @@ var after = map[eventstore.Kind]struct {
 
 func (l *logCheck) take(e api.Event) {
 	l.Helper()
-	switch kind := eventstore.Kind(e.Kind); kind {
+	switch kind := domain.Kind(e.Kind); kind {
 	case eventstore.MessagePublished:
 		l.published(e)
 	case eventstore.MessageCopied:
@@ -310,7 +311,7 @@ func (l *logCheck) copied(e api.Event) {
 
 // enter records a new message. offset is that of the event's first message, and place is this message's index in the
 // event.
-func (l *logCheck) enter(id int64, m *publication, channel, key string, offset *eventstore.Offset, place int) {
+func (l *logCheck) enter(id int64, m *publication, channel, key string, offset *domain.Offset, place int) {
 	l.Helper()
 	one := &logged{publication: m, channel: channel, key: key, state: "ready"}
 	l.messages[id] = one
@@ -333,7 +334,7 @@ func (l *logCheck) enter(id int64, m *publication, channel, key string, offset *
 }
 
 // changed applies an event's state transition to the messages that it names.
-func (l *logCheck) changed(kind eventstore.Kind, e api.Event) {
+func (l *logCheck) changed(kind domain.Kind, e api.Event) {
 	l.Helper()
 	rule := after[kind]
 	ids := slices.Clone(e.Messages)
@@ -381,7 +382,7 @@ func (l *logCheck) changed(kind eventstore.Kind, e api.Event) {
 }
 
 // turn updates the expected order of a FIFO key. Dead and removed messages no longer block it.
-func (l *logCheck) turn(kind eventstore.Kind, key string, id int64) {
+func (l *logCheck) turn(kind domain.Kind, key string, id int64) {
 	switch kind {
 	case eventstore.MessageAcked, eventstore.MessageDiscarded, eventstore.MessageDeadLettered, eventstore.MessagePurged:
 		l.lanes[key] = slices.DeleteFunc(l.lanes[key], func(other int64) bool { return other == id })
@@ -450,6 +451,6 @@ func (l *logCheck) deliveriesOnRecord() {
 }
 
 func receiptMessage(text string) (int64, error) {
-	receipt, err := eventstore.ParseReceipt(text)
+	receipt, err := domain.ParseReceipt(text)
 	return int64(receipt.Message), err
 }

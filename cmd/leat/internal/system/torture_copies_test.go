@@ -16,6 +16,7 @@ import (
 	"leat/api/client"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -67,7 +68,7 @@ func (c *copies) checkMirror() {
 }
 
 // awaitArchive waits until the archive has the log up to end, and all erasures.
-func (c *copies) awaitArchive(end eventstore.Position) {
+func (c *copies) awaitArchive(end domain.Position) {
 	c.Helper()
 	var status api.Status
 	require.Eventually(c, func() bool {
@@ -81,7 +82,7 @@ func (c *copies) checkArchive() {
 	c.Helper()
 	var (
 		logged []string
-		end    eventstore.Position
+		end    domain.Position
 	)
 	// An erasure that its client has given up would be taken over by the archiver only after many minutes.
 	_, err := c.pool.Exec(c.Context(), `update leat.archive_erasures set due_at = clock_timestamp()`)
@@ -98,7 +99,7 @@ func (c *copies) checkArchive() {
 	if done := command(c.Context(), "", "verify", "--archive", c.archive); done.Code != exitOK {
 		c.violation(0, "the archive does not verify: %s%s", done.Out, done.Errs)
 	}
-	read, last := 0, eventstore.Position(0)
+	read, last := 0, domain.Position(0)
 	require.NoError(c, archive.Search(c.Context(), c.archive, archive.Filter{To: end}, func(e *wire.Event, _ []byte) (bool, error) {
 		if archived := eventIdentity(*e) + string(e.Bytes()); archived != logged[read] {
 			c.violation(0, "the archive has %s, where the log has %s", archived, logged[read])

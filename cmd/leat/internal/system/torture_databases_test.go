@@ -42,11 +42,11 @@ type pair struct {
 	second     *node
 	secondPool *pgxpool.Pool
 	both       [2]*client.Client
-	logs       [2]eventstore.LogID
+	logs       [2]domain.LogID
 
-	orders     []string                        // payloads of the orders in both databases
-	causes     map[string]eventstore.MessageID // the order in the first database, by the payload of its invoice
-	collisions int                             // pairs of orders with the same ID
+	orders     []string                    // payloads of the orders in both databases
+	causes     map[string]domain.MessageID // the order in the first database, by the payload of its invoice
+	collisions int                         // pairs of orders with the same ID
 }
 
 // withSecondDatabase runs the workload while faults does its work, and then checks it.
@@ -89,7 +89,7 @@ func (t *torture) newPair() *pair {
 	require.NoError(t, err)
 	config := t.pool.Config()
 	config.ConnConfig.Database = "second"
-	p := &pair{torture: t, causes: map[string]eventstore.MessageID{}}
+	p := &pair{torture: t, causes: map[string]domain.MessageID{}}
 	p.secondPool, err = pgxpool.NewWithConfig(t.Context(), config)
 	require.NoError(t, err)
 	t.Cleanup(p.secondPool.Close)
@@ -126,8 +126,8 @@ func persist[T any](p *pair, call func(context.Context) (T, error)) (none T) {
 	return none
 }
 
-func (p *pair) publish(c *client.Client, queue, payload string, causes ...eventstore.MessageID) eventstore.MessageID {
-	return persist(p, func(ctx context.Context) (eventstore.MessageID, error) {
+func (p *pair) publish(c *client.Client, queue, payload string, causes ...domain.MessageID) domain.MessageID {
+	return persist(p, func(ctx context.Context) (domain.MessageID, error) {
 		message := api.Message{Payload: json.RawMessage(payload), DedupID: payload, CausedBy: causes}
 		result, err := c.PublishBatch(ctx, queue, client.Batch{Messages: []api.Message{message}})
 		if err != nil {
@@ -233,8 +233,8 @@ func (p *pair) check() {
 	})
 	require.ElementsMatch(p, p.orders, billed, "each order takes effect once")
 
-	forwarded := map[string]eventstore.MessageID{}
-	for e, err := range p.both[1].StreamEvents(p.Context(), client.EventsFilter{Channel: pairInvoices, Kinds: []eventstore.Kind{eventstore.MessagePublished}}) {
+	forwarded := map[string]domain.MessageID{}
+	for e, err := range p.both[1].StreamEvents(p.Context(), client.EventsFilter{Channel: pairInvoices, Kinds: []domain.Kind{eventstore.MessagePublished}}) {
 		require.NoError(p, err)
 		require.Empty(p, domain.CausesIn(e.Data), "invoice %d has a local cause", e.Position)
 		foreign := domain.ForeignCausesIn(e.Headers)

@@ -22,6 +22,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -33,7 +34,7 @@ const entityStream = scratchPrefix + "entities"
 type entities struct {
 	*torture
 	keys   sync.Map // by message ID, because an erased event has no key
-	caches []*client.EntityCache[[]eventstore.MessageID]
+	caches []*client.EntityCache[[]domain.MessageID]
 }
 
 func (t *torture) startEntities(ctx context.Context, running *sync.WaitGroup) *entities {
@@ -64,9 +65,9 @@ func (t *torture) startEntities(ctx context.Context, running *sync.WaitGroup) *e
 	return e
 }
 
-func (e *entities) newCache(c *client.Client) *client.EntityCache[[]eventstore.MessageID] {
-	cache, err := client.NewEntityCache(c, client.EntityCacheConfig[[]eventstore.MessageID]{
-		Fold: func(ids []eventstore.MessageID, event api.StreamMessage) ([]eventstore.MessageID, error) {
+func (e *entities) newCache(c *client.Client) *client.EntityCache[[]domain.MessageID] {
+	cache, err := client.NewEntityCache(c, client.EntityCacheConfig[[]domain.MessageID]{
+		Fold: func(ids []domain.MessageID, event api.StreamMessage) ([]domain.MessageID, error) {
 			return append(ids, event.MessageID), nil
 		},
 	})
@@ -75,9 +76,9 @@ func (e *entities) newCache(c *client.Client) *client.EntityCache[[]eventstore.M
 }
 
 // update returns the version of the new event, or 0 if there may be none.
-func (e *entities) update(ctx context.Context, cache *client.EntityCache[[]eventstore.MessageID], key string) int64 {
+func (e *entities) update(ctx context.Context, cache *client.EntityCache[[]domain.MessageID], key string) int64 {
 	result, err := bounded(ctx, func(ctx context.Context) (api.PublishResult, error) {
-		return cache.Update(ctx, entityStream, key, client.UpdateConfig{}, func(ids []eventstore.MessageID) ([]api.Message, error) {
+		return cache.Update(ctx, entityStream, key, client.UpdateConfig{}, func(ids []domain.MessageID) ([]api.Message, error) {
 			defer clear(ids) // must not reach the cache
 			event, err := client.Encode(ids, "")
 			return []api.Message{event}, err
@@ -121,12 +122,12 @@ func (e *entities) outdateCache() {
 	require.NoError(e, err)
 	first := history.Messages[0].MessageID
 	e.keys.Store(first, outdatedKey)
-	e.eraseAll([]eventstore.MessageID{first}, e.random("outdate a cache"))
+	e.eraseAll([]domain.MessageID{first}, e.random("outdate a cache"))
 	e.advance(cache, outdatedKey, 3)
 }
 
 // advance updates a key until it has reached a version.
-func (e *entities) advance(cache *client.EntityCache[[]eventstore.MessageID], key string, to int64) {
+func (e *entities) advance(cache *client.EntityCache[[]domain.MessageID], key string, to int64) {
 	require.Eventually(e, func() bool { return e.update(e.Context(), cache, key) >= to }, timeout, time.Millisecond)
 }
 
@@ -134,14 +135,14 @@ func (e *entities) advance(cache *client.EntityCache[[]eventstore.MessageID], ke
 func (e *entities) check() {
 	e.Helper()
 	e.outdateCache()
-	live, checked, erased := map[string][]eventstore.MessageID{}, 0, 0
+	live, checked, erased := map[string][]domain.MessageID{}, 0, 0
 	for event, err := range e.clients[0].StreamEvents(e.Context(), client.EventsFilter{}) {
 		require.NoError(e, err)
-		switch id := eventstore.MessageID(event.Position); {
+		switch id := domain.MessageID(event.Position); {
 		case event.Kind == string(eventstore.MessageErased):
 			for key, ids := range live {
-				live[key] = slices.DeleteFunc(ids, func(id eventstore.MessageID) bool {
-					return slices.Contains(event.Messages, id) || slices.ContainsFunc(event.Ranges, func(r [2]eventstore.MessageID) bool { return r[0] <= id && id <= r[1] })
+				live[key] = slices.DeleteFunc(ids, func(id domain.MessageID) bool {
+					return slices.Contains(event.Messages, id) || slices.ContainsFunc(event.Ranges, func(r [2]domain.MessageID) bool { return r[0] <= id && id <= r[1] })
 				})
 			}
 		case event.Kind != string(eventstore.MessagePublished) || event.Channel != entityStream:
@@ -149,7 +150,7 @@ func (e *entities) check() {
 			key, _ := e.keys.Load(id)
 			live[fmt.Sprint(key)], erased = append(live[fmt.Sprint(key)], id), erased+1
 		default:
-			var seen []eventstore.MessageID
+			var seen []domain.MessageID
 			require.NoError(e, json.Unmarshal(event.Bytes(), &seen))
 			key := *event.RoutingKey
 			if !slices.Equal(seen, live[key]) {

@@ -18,7 +18,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 func torturePolicy() api.PolicyPatch {
@@ -215,7 +215,7 @@ func (t *torture) erase(ctx context.Context) {
 	}
 }
 
-func (t *torture) eraseAll(ids []eventstore.MessageID, r *rand.Rand) {
+func (t *torture) eraseAll(ids []domain.MessageID, r *rand.Rand) {
 	if len(ids) == 0 {
 		return
 	}

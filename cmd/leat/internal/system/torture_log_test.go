@@ -13,7 +13,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // logFollower tails the event log, switching between brokers. After each reconnect, it resumes from the last position
@@ -42,7 +42,7 @@ func (t *torture) followLog(ctx context.Context, running *sync.WaitGroup) *logFo
 func (f *logFollower) follow(ctx context.Context, c *client.Client) {
 	ctx, cancel := context.WithTimeout(ctx, 2*callWithin)
 	defer cancel()
-	for e, err := range c.StreamEvents(ctx, client.EventsFilter{From: eventstore.Position(f.last.Load() + 1), Follow: true}) {
+	for e, err := range c.StreamEvents(ctx, client.EventsFilter{From: domain.Position(f.last.Load() + 1), Follow: true}) {
 		if err != nil {
 			f.refused(err)
 			return

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // leaseMargin is how long a member is sure to keep the partition of a message that it gets. On a machine that stalls
@@ -24,9 +25,9 @@ type repairedMessage struct {
 	Outcome string // what a wait reports in the end
 
 	handlings []*handling
-	givenUp   map[eventstore.Position]bool // the generations in which the point has parked or skipped it
-	skipped   bool                         // by the operator, with leat point skip
-	committed bool                         // by a member whose handler had finished it
+	givenUp   map[domain.Position]bool // the generations in which the point has parked or skipped it
+	skipped   bool                     // by the operator, with leat point skip
+	committed bool                     // by a member whose handler had finished it
 }
 
 func (m *repairedMessage) partition() int {
@@ -37,8 +38,8 @@ func (m *repairedMessage) partition() int {
 
 // repairEvent is an event of the repaired point.
 type repairEvent struct {
-	Position eventstore.Position
-	Kind     eventstore.Kind
+	Position domain.Position
+	Kind     domain.Kind
 	Data     struct {
 		Next      int
 		Positions map[int]int
@@ -46,7 +47,7 @@ type repairEvent struct {
 		Outcome   string
 		Failures  struct {
 			Offset     int
-			Generation eventstore.Position
+			Generation domain.Position
 		}
 	}
 }
@@ -67,8 +68,8 @@ func (o *repairs) check() {
 	require.NoError(o, err)
 
 	for offset, m := range messages {
-		m.givenUp = map[eventstore.Position]bool{}
-		o.waits = append(o.waits, waitResult{eventstore.Offset(offset), m.Outcome, time.Now()})
+		m.givenUp = map[domain.Position]bool{}
+		o.waits = append(o.waits, waitResult{domain.Offset(offset), m.Outcome, time.Now()})
 	}
 	for _, h := range o.handlings {
 		messages[h.Offset].handlings = append(messages[h.Offset].handlings, h)
@@ -91,7 +92,7 @@ func (o *repairs) check() {
 func (o *repairs) checkCommits(messages []*repairedMessage, events []repairEvent) {
 	o.Helper()
 	var (
-		generation eventstore.Position
+		generation domain.Position
 		cursors    []int
 		filtered   bool
 	)
@@ -127,9 +128,9 @@ func (o *repairs) checkKeyOrder() {
 	o.Helper()
 	type run struct {
 		key        string
-		generation eventstore.Position
+		generation domain.Position
 	}
-	begun := map[run][]eventstore.Offset{}
+	begun := map[run][]domain.Offset{}
 	previous := map[string]*handling{}
 	for _, h := range o.handlings {
 		r := run{h.RoutingKey, h.Generation}

@@ -16,7 +16,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -55,9 +55,9 @@ type repairs struct {
 // repairedMember is a member of the group. It reads at the broker with its index, and is started again when it ends.
 type repairedMember struct {
 	stop       context.CancelFunc
-	generation eventstore.Position // of its latest connection
-	paused     string              // the reason that it was last told
-	losses     []time.Time         // of its connection, other than by a repair
+	generation domain.Position // of its latest connection
+	paused     string          // the reason that it was last told
+	losses     []time.Time     // of its connection, other than by a repair
 }
 
 // handling is a handler's own record of one call.
@@ -77,7 +77,7 @@ type hold struct {
 
 // waitResult is what a wait for the point has reported.
 type waitResult struct {
-	offset  eventstore.Offset
+	offset  domain.Offset
 	outcome string
 	at      time.Time
 }
@@ -200,7 +200,7 @@ func (o *repairs) runMember(ctx context.Context, i int) {
 
 func isPointMoved(err error) bool {
 	problem, ok := errors.AsType[*api.Problem](err)
-	return ok && problem.Code == eventstore.PointMoved
+	return ok && problem.Code == domain.PointMoved
 }
 
 func (o *repairs) handle(member int, m client.Message) error {
@@ -261,7 +261,7 @@ func (o *repairs) perform(ctx context.Context, r repair) error {
 }
 
 // publishBurst publishes several messages for each key, of which one may be poison, and returns the last offset.
-func (o *repairs) publishBurst(ctx context.Context) (eventstore.Offset, error) {
+func (o *repairs) publishBurst(ctx context.Context) (domain.Offset, error) {
 	keys := []string{"main.a", "main.b", omittedKey, "main.c", "main.d"}
 	messages := make([]api.Message, 4*len(keys))
 	for i := range messages {
@@ -282,7 +282,7 @@ func (o *repairs) publishBurst(ctx context.Context) (eventstore.Offset, error) {
 func (o *repairs) rivalBroker(held *handling) *client.Client { return o.clients[1-held.member] }
 
 // awaitGeneration gives the members more to do, and waits until they have reconnected after a repair.
-func (o *repairs) awaitGeneration(ctx context.Context, generation eventstore.Position) error {
+func (o *repairs) awaitGeneration(ctx context.Context, generation domain.Position) error {
 	if _, err := o.publishBurst(ctx); err != nil {
 		return err
 	}
@@ -332,7 +332,7 @@ func (o *repairs) skip(ctx context.Context, held *handling, _ func()) error {
 
 // rewind replays some messages. Half of the time, the operator takes that back at once.
 func (o *repairs) rewind(ctx context.Context, held *handling, _ func()) error {
-	from := max(0, held.Offset-eventstore.Offset(o.r.IntN(30)))
+	from := max(0, held.Offset-domain.Offset(o.r.IntN(30)))
 	if o.r.IntN(2) == 0 {
 		return o.reset(ctx, held, from.String(), held.Offset.String())
 	}

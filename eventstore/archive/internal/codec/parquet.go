@@ -7,8 +7,8 @@ import (
 
 	"github.com/parquet-go/parquet-go"
 
-	"leat/eventstore"
 	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -79,10 +79,10 @@ func rowOf(r parquet.Row, e *wire.Event) parquet.Row {
 	b.appendRequired(colKind, parquet.ByteArrayValue([]byte(e.Kind)))
 	b.appendText(colChannel, e.Channel)
 	b.appendText(colActor, e.Actor)
-	b.appendIDs(colMessages, len(e.Messages), func(i int) eventstore.MessageID { return e.Messages[i] })
-	b.appendIDs(colRangesFirst, len(e.Ranges), func(i int) eventstore.MessageID { return e.Ranges[i][0] })
-	b.appendIDs(colRangesLast, len(e.Ranges), func(i int) eventstore.MessageID { return e.Ranges[i][1] })
-	b.appendIDs(colOrigins, len(e.Origins), func(i int) eventstore.MessageID { return e.Origins[i] })
+	b.appendIDs(colMessages, len(e.Messages), func(i int) domain.MessageID { return e.Messages[i] })
+	b.appendIDs(colRangesFirst, len(e.Ranges), func(i int) domain.MessageID { return e.Ranges[i][0] })
+	b.appendIDs(colRangesLast, len(e.Ranges), func(i int) domain.MessageID { return e.Ranges[i][1] })
+	b.appendIDs(colOrigins, len(e.Origins), func(i int) domain.MessageID { return e.Origins[i] })
 	b.appendOptional(colDelivery, e.Delivery != 0, parquet.Int64Value(int64(e.Delivery)))
 	b.appendOptional(colOffset, e.Offset != nil, parquet.Int64Value(int64(eventdata.OrZero(e.Offset))))
 	b.appendOptional(colDueAt, e.DueAt != nil, parquet.Int64Value(eventdata.OrZero(e.DueAt).UnixMicro()))
@@ -114,7 +114,7 @@ func (r *rowBuilder) appendText(column int, s string) {
 }
 
 // appendIDs appends a list of ids. An empty list becomes null.
-func (r *rowBuilder) appendIDs(column, n int, at func(i int) eventstore.MessageID) {
+func (r *rowBuilder) appendIDs(column, n int, at func(i int) domain.MessageID) {
 	if n == 0 {
 		r.appendOptional(column, false, parquet.Value{})
 	}
@@ -140,7 +140,7 @@ func eventOf(r parquet.Row) (*wire.Event, error) {
 		case colRangesFirst, colRangesLast:
 			for i, id := range idsOf(values) {
 				if column == colRangesFirst {
-					e.Ranges = append(e.Ranges, [2]eventstore.MessageID{id})
+					e.Ranges = append(e.Ranges, [2]domain.MessageID{id})
 				} else if i < len(e.Ranges) {
 					e.Ranges[i][1] = id
 				}
@@ -169,7 +169,7 @@ func eventOf(r parquet.Row) (*wire.Event, error) {
 func setValue(e *wire.Event, column int, v parquet.Value) {
 	switch column {
 	case colPosition:
-		e.Position = eventstore.Position(v.Int64())
+		e.Position = domain.Position(v.Int64())
 	case colAt:
 		e.At = timeOf(v)
 	case colKind:
@@ -179,9 +179,9 @@ func setValue(e *wire.Event, column int, v parquet.Value) {
 	case colActor:
 		e.Actor = string(v.ByteArray())
 	case colDelivery:
-		e.Delivery = eventstore.Position(v.Int64())
+		e.Delivery = domain.Position(v.Int64())
 	case colOffset:
-		e.Offset = new(eventstore.Offset(v.Int64()))
+		e.Offset = new(domain.Offset(v.Int64()))
 	case colDueAt:
 		e.DueAt = new(timeOf(v))
 	case colExpiresAt:
@@ -201,10 +201,10 @@ func setValue(e *wire.Event, column int, v parquet.Value) {
 
 func timeOf(v parquet.Value) time.Time { return time.UnixMicro(v.Int64()).UTC() }
 
-func idsOf(values []parquet.Value) (ids []eventstore.MessageID) {
+func idsOf(values []parquet.Value) (ids []domain.MessageID) {
 	for _, v := range values {
 		if !v.IsNull() {
-			ids = append(ids, eventstore.MessageID(v.Int64()))
+			ids = append(ids, domain.MessageID(v.Int64()))
 		}
 	}
 	return ids

@@ -12,6 +12,7 @@ import (
 	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 )
@@ -28,7 +29,7 @@ type ReceiptSource interface {
 type closedArchiveSource struct{ ReceiptSource }
 
 // EraseClosed erases messages in a closed archive, and has the log confirm each rewritten file with a receipt.
-func (w *Session) EraseClosed(ctx context.Context, from ReceiptSource, ids []eventstore.MessageID, r *Selection) (left Leftovers, err error) {
+func (w *Session) EraseClosed(ctx context.Context, from ReceiptSource, ids []domain.MessageID, r *Selection) (left Leftovers, err error) {
 	m := w.Manifest
 	recorded := newErasures()
 	last := m.Last() + 1
@@ -79,7 +80,7 @@ type ErasingLog interface {
 	ErasingSource
 	// Published visits at least the message.published events at the given ascending positions, including those that
 	// retention has kept. It returns the position from which the log is complete.
-	Published(ctx context.Context, positions []eventstore.Position, visit func(*wire.Event)) (begin eventstore.Position, err error)
+	Published(ctx context.Context, positions []domain.Position, visit func(*wire.Event)) (begin domain.Position, err error)
 }
 
 // Plan plans an erasure outside of a broker: it also checks the files, and looks the messages up in the log.
@@ -104,7 +105,7 @@ func (w *Session) ApplyClosed(ctx context.Context, log ErasingLog, plan *Erasure
 	if err != nil && !layout.IsDamage(err) { // despite damage, the intact files have lost the keys, so a later run could not find them
 		return left, err
 	}
-	left.Copies = slices.DeleteFunc(left.Copies, func(id eventstore.MessageID) bool { return !plan.unusedIDs.isUnused(id) })
+	left.Copies = slices.DeleteFunc(left.Copies, func(id domain.MessageID) bool { return !plan.unusedIDs.isUnused(id) })
 	if w.Manifest.Last() >= plan.unusedIDs.droppedBefore { // after a restore, the log has other messages at the same offsets
 		left.residues = slices.DeleteFunc(left.residues, func(r erasure.Residue) bool { return r.Kind != "key" })
 	}
@@ -113,7 +114,7 @@ func (w *Session) ApplyClosed(ctx context.Context, log ErasingLog, plan *Erasure
 
 // ApplyPlan applies a plan to an archive that the log continues. others means that only earlier erasures have failed, which
 // leat archive reports.
-func (w *Session) ApplyPlan(ctx context.Context, log ErasingLog, plan *ErasurePlan, end eventstore.Position, reason string) (_ Leftovers, others bool, err error) {
+func (w *Session) ApplyPlan(ctx context.Context, log ErasingLog, plan *ErasurePlan, end domain.Position, reason string) (_ Leftovers, others bool, err error) {
 	r := &Request{Selection: plan.selection, Last: max(end, plan.searchedTo), Reason: reason, Due: true, plan: plan}
 	done, err := w.execute(ctx, log, []*Request{r})
 	if len(done) > 0 {
@@ -125,26 +126,26 @@ func (w *Session) ApplyPlan(ctx context.Context, log ErasingLog, plan *ErasurePl
 // unusedLogIDs tells which IDs are unused in the log. After an undetected restore, the log reuses the IDs of archived
 // messages for new ones, which must not be erased.
 type unusedLogIDs struct {
-	droppedBefore eventstore.Position      // retention has dropped events before this position; missing IDs there count as unused
-	skipped       [][2]eventstore.Position // position ranges that restores have skipped
+	droppedBefore domain.Position      // retention has dropped events before this position; missing IDs there count as unused
+	skipped       [][2]domain.Position // position ranges that restores have skipped
 }
 
 // isUnused reports whether an ID that has no event is really unused in the log. If not, it may belong to a copy of
 // another message.
-func (m *unusedLogIDs) isUnused(id eventstore.MessageID) bool {
-	p := eventstore.Position(id)
-	return p < m.droppedBefore || slices.ContainsFunc(m.skipped, func(s [2]eventstore.Position) bool { return s[0] <= p && p <= s[1] })
+func (m *unusedLogIDs) isUnused(id domain.MessageID) bool {
+	p := domain.Position(id)
+	return p < m.droppedBefore || slices.ContainsFunc(m.skipped, func(s [2]domain.Position) bool { return s[0] <= p && p <= s[1] })
 }
 
 // lookUpMessagesInLog looks up the plan's messages in the log. An event counts as the same only if its timestamp matches.
 func (plan *ErasurePlan) lookUpMessagesInLog(ctx context.Context, log ErasingLog) error {
-	lost := map[eventstore.Position]*PlannedMessage{}
-	positions := make([]eventstore.Position, len(plan.Messages))
+	lost := map[domain.Position]*PlannedMessage{}
+	positions := make([]domain.Position, len(plan.Messages))
 	for i := range plan.Messages {
-		positions[i] = eventstore.Position(plan.Messages[i].MessageID)
+		positions[i] = domain.Position(plan.Messages[i].MessageID)
 		lost[positions[i]] = &plan.Messages[i]
 	}
-	var reused eventstore.Position
+	var reused domain.Position
 	begin, err := log.Published(ctx, positions, func(e *wire.Event) {
 		if m := lost[e.Position]; m != nil && m.publishedAt.Equal(e.At) {
 			delete(lost, e.Position)

@@ -13,6 +13,7 @@ import (
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 	"leat/eventstore/internal/kinds"
 	"leat/eventstore/wire"
@@ -22,7 +23,7 @@ import (
 // erasure in the log cannot see. The edits remove data related to the messages in ids, and other data that matches the
 // selection. r may be nil. Otherwise the search follows and extends its residues, and sets its damage.
 func (w *Session) planArchiveOnlyEdits(
-	ctx context.Context, drop writer.Drop, x *erasures, ids []eventstore.MessageID, selection erasure.Selection, r *Request,
+	ctx context.Context, drop writer.Drop, x *erasures, ids []domain.MessageID, selection erasure.Selection, r *Request,
 ) (left Leftovers, err error) {
 	dropped := drop.To
 	if len(w.Manifest.Files) == 0 || dropped < w.Manifest.Files[0].From {
@@ -53,7 +54,7 @@ func (w *Session) planArchiveOnlyEdits(
 	later := max(dropped, drop.Event) >= w.Manifest.Last() || slices.ContainsFunc(plan.Edits, func(d erasure.Edit) bool { return slices.Max(d.Events) > dropped })
 	left.residues = slices.DeleteFunc(s.Residues(dropped), func(r erasure.Residue) bool { return !later && r.Kind != "key" })
 	for _, m := range s.Messages() {
-		if eventstore.Position(m.ID) > dropped {
+		if domain.Position(m.ID) > dropped {
 			break
 		}
 		if x.erasedEventByMessage[m.ID] == 0 {
@@ -69,8 +70,8 @@ func (w *Session) planArchiveOnlyEdits(
 type relatedSearch struct {
 	recordedErasures *erasures
 	selection        erasure.Selection
-	ids              []eventstore.MessageID // in ascending order
-	residues         []erasure.Residue      // links that an earlier attempt has already erased from the messages
+	ids              []domain.MessageID // in ascending order
+	residues         []erasure.Residue  // links that an earlier attempt has already erased from the messages
 	blocks           map[lookup.Fragment]bool
 	keysStillInUse   []erasure.Key
 
@@ -81,7 +82,7 @@ type relatedSearch struct {
 	erasedAppendTimes    map[string]time.Time   // by stream: the time of its latest append request, if that contained an erased message
 	streamsWithProducers map[string]bool        // the streams that have producers
 	deliveryTimestamps   []int64                // timestamps of deliveries with an erased key; deliveries leased together share a timestamp
-	sharedHeaderOrigins  []eventstore.MessageID // origin IDs of copies that share their stored headers with a message being erased
+	sharedHeaderOrigins  []domain.MessageID     // origin IDs of copies that share their stored headers with a message being erased
 }
 
 func (s *relatedSearch) run(archive *lookup.Snapshot) error {
@@ -173,9 +174,9 @@ func (s *relatedSearch) replayBlocks(archive *lookup.Snapshot, isUnrelated func(
 }
 
 func (s *relatedSearch) observeEvent(e *wire.Event, limited bool) error {
-	switch kind := eventstore.Kind(e.Kind); kind {
+	switch kind := domain.Kind(e.Kind); kind {
 	case eventstore.MessagePublished, eventstore.MessageCopied:
-		id := eventstore.MessageID(e.Position)
+		id := domain.MessageID(e.Position)
 		if kind == eventstore.MessagePublished && eventdata.IsErased(e) {
 			s.ErasedBefore(id)
 		}
@@ -229,7 +230,7 @@ func (s *relatedSearch) preserveKeysInUse(archive *lookup.Snapshot) error {
 	}
 	return lookup.Each(archive, lookup.Search{High: archive.Last, May: may}, func(e *wire.Event) (bool, error) {
 		origins := eventdata.OriginsOf(e)
-		if !kinds.Of(eventstore.Kind(e.Kind)).Has(kinds.Arrives) {
+		if !kinds.Of(domain.Kind(e.Kind)).Has(kinds.Arrives) {
 			return true, nil
 		}
 		for i, name := range erasure.KeysOf(e) {

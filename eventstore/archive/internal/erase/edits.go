@@ -14,19 +14,20 @@ import (
 	"leat/eventstore/archive/internal/eventdata"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/lookup"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 )
 
 // erasures collects the messages and edits recorded in message.erased events.
 type erasures struct {
-	erasedEventByMessage map[eventstore.MessageID]eventstore.Position // maps each message to the position of its message.erased event
-	edits                map[eventstore.Position][]*erasure.Edit      // the edits to apply to each event, in order
-	longRenames          []*erasure.Edit                              // kept out of edits, to save memory; see isLongRename
+	erasedEventByMessage map[domain.MessageID]domain.Position // maps each message to the position of its message.erased event
+	edits                map[domain.Position][]*erasure.Edit  // the edits to apply to each event, in order
+	longRenames          []*erasure.Edit                      // kept out of edits, to save memory; see isLongRename
 }
 
 func newErasures() *erasures {
-	return &erasures{erasedEventByMessage: map[eventstore.MessageID]eventstore.Position{}, edits: map[eventstore.Position][]*erasure.Edit{}}
+	return &erasures{erasedEventByMessage: map[domain.MessageID]domain.Position{}, edits: map[domain.Position][]*erasure.Edit{}}
 }
 
 // addEvent adds a message.erased event, and ignores all others.
@@ -50,10 +51,10 @@ func (x *erasures) addEvent(e *wire.Event) error {
 }
 
 // add collects the given erasure edits, but only for events up to the position upTo.
-func (x *erasures) add(edits []erasure.Edit, upTo eventstore.Position) {
+func (x *erasures) add(edits []erasure.Edit, upTo domain.Position) {
 	for i := range edits {
 		if d := edits[i]; isLongRename(&d) {
-			d.Events = slices.DeleteFunc(slices.Clone(d.Events), func(p eventstore.Position) bool { return p > upTo })
+			d.Events = slices.DeleteFunc(slices.Clone(d.Events), func(p domain.Position) bool { return p > upTo })
 			slices.Sort(d.Events)
 			x.longRenames = append(x.longRenames, &d)
 			continue
@@ -73,7 +74,7 @@ func isLongRename(d *erasure.Edit) bool {
 }
 
 // editsAt returns the edits of the event at a position.
-func (x *erasures) editsAt(p eventstore.Position) []*erasure.Edit {
+func (x *erasures) editsAt(p domain.Position) []*erasure.Edit {
 	edits := slices.Clip(x.edits[p])
 	for _, d := range x.longRenames {
 		if _, found := slices.BinarySearch(d.Events, p); found {
@@ -86,7 +87,7 @@ func (x *erasures) editsAt(p eventstore.Position) []*erasure.Edit {
 // apply applies the erasures to an event, and reports whether it changed. If limited is true, only the payload and
 // headers are erased, because digests written by an earlier release depend on the other fields.
 func (x *erasures) apply(e *wire.Event, limited bool) (changed bool, err error) {
-	if event := x.erasedEventByMessage[eventstore.MessageID(e.Position)]; event > 0 && e.Kind == string(eventstore.MessagePublished) && !eventdata.IsErased(e) {
+	if event := x.erasedEventByMessage[domain.MessageID(e.Position)]; event > 0 && e.Kind == string(eventstore.MessagePublished) && !eventdata.IsErased(e) {
 		e.Content = wire.NewContent(nil, e.ContentType, fmt.Appendf(nil, `{"leat-erased": %d}`, event))
 		changed = true
 	}
@@ -104,12 +105,12 @@ func (x *erasures) apply(e *wire.Event, limited bool) (changed bool, err error) 
 }
 
 // ids returns the messages in ascending order.
-func (x *erasures) ids() []eventstore.MessageID {
+func (x *erasures) ids() []domain.MessageID {
 	return slices.Sorted(maps.Keys(x.erasedEventByMessage))
 }
 
 // affectedPositions returns the events that may change, in ascending order.
-func (x *erasures) affectedPositions() []eventstore.Position {
+func (x *erasures) affectedPositions() []domain.Position {
 	all := slices.AppendSeq(PositionsOf(x.ids()), maps.Keys(x.edits))
 	for _, d := range x.longRenames {
 		all = append(all, d.Events...)
@@ -121,8 +122,8 @@ func (x *erasures) affectedPositions() []eventstore.Position {
 // Leftovers reports what remains after erasing events that exist only in the archive: fields that could not be erased,
 // and related data that is still in the database.
 type Leftovers struct {
-	Sealed []string               // fields that cannot be erased, because an earlier release's digests depend on them
-	Copies []eventstore.MessageID // copies of the erased messages, whose failures may still be in the statistics
+	Sealed []string           // fields that cannot be erased, because an earlier release's digests depend on them
+	Copies []domain.MessageID // copies of the erased messages, whose failures may still be in the statistics
 
 	Unsigned bool // the broker has no signing key, so the archive no longer passes signature verification
 
@@ -142,23 +143,23 @@ func (left Leftovers) erase(ctx context.Context, log ErasingSource, actor, reaso
 }
 
 // PositionsOf returns the positions at which messages were published.
-func PositionsOf(ids []eventstore.MessageID) []eventstore.Position {
-	positions := make([]eventstore.Position, len(ids))
+func PositionsOf(ids []domain.MessageID) []domain.Position {
+	positions := make([]domain.Position, len(ids))
 	for i, id := range ids {
-		positions[i] = eventstore.Position(id)
+		positions[i] = domain.Position(id)
 	}
 	return positions
 }
 
 // Erased is what an archive records as erased.
 type Erased struct {
-	Messages  map[eventstore.MessageID]time.Time // erased messages with their event times, which distinguish them from another log's
-	Schedules map[eventstore.Position]time.Time  // erased schedule.declared events, with their times
+	Messages  map[domain.MessageID]time.Time // erased messages with their event times, which distinguish them from another log's
+	Schedules map[domain.Position]time.Time  // erased schedule.declared events, with their times
 }
 
 // NewErased returns an empty Erased.
 func NewErased() Erased {
-	return Erased{map[eventstore.MessageID]time.Time{}, map[eventstore.Position]time.Time{}}
+	return Erased{map[domain.MessageID]time.Time{}, map[domain.Position]time.Time{}}
 }
 
 // Collect adds what an archive records as erased.
@@ -168,7 +169,7 @@ func Collect(all Erased, s *lookup.Snapshot) error {
 		e := new(*stored)
 		_, err := x.apply(e, false)
 		if eventdata.IsBlank(e) && e.Kind == string(eventstore.MessagePublished) {
-			all.Messages[eventstore.MessageID(e.Position)] = e.At
+			all.Messages[domain.MessageID(e.Position)] = e.At
 		} else if eventdata.IsBlank(e) {
 			all.Schedules[e.Position] = e.At
 		}

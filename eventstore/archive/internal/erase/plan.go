@@ -15,20 +15,21 @@ import (
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/lookup"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 )
 
 // Selection selects messages as an erasure does: by their ids, or by all other fields that are set.
 type Selection struct {
-	MessageIDs []eventstore.MessageID
+	MessageIDs []domain.MessageID
 	Channel    string
 	RoutingKey *string
 	Headers    json.RawMessage
 
 	WithEffects bool // also select the messages that the selected ones caused, transitively
 	// To is the last position that a plan searches. Default: the end of the archive.
-	To eventstore.Position `json:"-"`
+	To domain.Position `json:"-"`
 }
 
 func (r *Selection) check() error {
@@ -66,15 +67,15 @@ type ErasurePlan struct {
 	OldVersions string
 
 	selection  Selection
-	selected   []eventstore.MessageID // messages that match the selection, including those already erased
-	relatedIDs []eventstore.MessageID // selected messages, their corrections, fork copies and the messages they caused; sorted
-	searchedTo eventstore.Position    // the end of the archive when it was searched
+	selected   []domain.MessageID // messages that match the selection, including those already erased
+	relatedIDs []domain.MessageID // selected messages, their corrections, fork copies and the messages they caused; sorted
+	searchedTo domain.Position    // the end of the archive when it was searched
 	unusedIDs  unusedLogIDs
 }
 
 // PlannedMessage is a message of an ErasurePlan.
 type PlannedMessage struct {
-	MessageID eventstore.MessageID
+	MessageID domain.MessageID
 	Channel   string
 	Effect    bool // caused by a selected message; erased only with Selection.WithEffects
 	Lost      bool // the message is not in the log; only Eraser.Plan sets it
@@ -102,7 +103,7 @@ func Plan(ctx context.Context, r *lookup.Reader, selection Selection, list bool)
 		plan.Damaged = skipped()
 		for i, m := range plan.Messages {
 			_, interrupted := slices.BinarySearch(lookup.Interrupted(s), m.MessageID)
-			plan.Messages[i].Foreign = interrupted || eventstore.Position(m.MessageID) > last
+			plan.Messages[i].Foreign = interrupted || domain.Position(m.MessageID) > last
 		}
 		return nil
 	})
@@ -110,7 +111,7 @@ func Plan(ctx context.Context, r *lookup.Reader, selection Selection, list bool)
 }
 
 // Targets returns the messages that the plan erases.
-func Targets(plan *ErasurePlan) (ids []eventstore.MessageID) {
+func Targets(plan *ErasurePlan) (ids []domain.MessageID) {
 	for _, m := range plan.Messages {
 		if !m.Effect || plan.selection.WithEffects {
 			ids = append(ids, m.MessageID)
@@ -120,7 +121,7 @@ func Targets(plan *ErasurePlan) (ids []eventstore.MessageID) {
 }
 
 // includes reports whether the plan covers a message, directly or through a related one, even if it is already erased.
-func (plan *ErasurePlan) includes(id eventstore.MessageID) bool {
+func (plan *ErasurePlan) includes(id domain.MessageID) bool {
 	_, found := slices.BinarySearch(plan.relatedIDs, id)
 	return found
 }
@@ -128,8 +129,8 @@ func (plan *ErasurePlan) includes(id eventstore.MessageID) bool {
 // extendSearchTo adds to the plan the matching messages between the end of its previous search and the position last. It then
 // collects again the selected messages' relatives (corrections, and partial copies in forked streams) and the messages
 // that they caused. For the IDs in the others parameter, it collects only relatives.
-func (plan *ErasurePlan) extendSearchTo(s *lookup.Snapshot, last eventstore.Position, others []eventstore.MessageID, list bool) error {
-	p := &planner{Snapshot: s, messagesByID: map[eventstore.MessageID]*PlannedMessage{}}
+func (plan *ErasurePlan) extendSearchTo(s *lookup.Snapshot, last domain.Position, others []domain.MessageID, list bool) error {
+	p := &planner{Snapshot: s, messagesByID: map[domain.MessageID]*PlannedMessage{}}
 	more, err := p.findMatchingOrigins(&plan.selection, plan.searchedTo+1, last)
 	if err != nil {
 		return err
@@ -161,13 +162,13 @@ func (plan *ErasurePlan) extendSearchTo(s *lookup.Snapshot, last eventstore.Posi
 // planner uses the archive's indexes to find the messages of an ErasurePlan.
 type planner struct {
 	*lookup.Snapshot
-	messagesByID       map[eventstore.MessageID]*PlannedMessage // nil if the message is already erased or not in the archive
-	pendingCauseIDs    []eventstore.MessageID                   // messages and copies still to be searched for the messages that they caused
+	messagesByID       map[domain.MessageID]*PlannedMessage // nil if the message is already erased or not in the archive
+	pendingCauseIDs    []domain.MessageID                   // messages and copies still to be searched for the messages that they caused
 	causedMessageCount int
 }
 
 // findMatchingOrigins returns the origin IDs of the messages between positions low and high that match the selection r.
-func (p *planner) findMatchingOrigins(r *Selection, low, high eventstore.Position) (origins []eventstore.MessageID, err error) {
+func (p *planner) findMatchingOrigins(r *Selection, low, high domain.Position) (origins []domain.MessageID, err error) {
 	ids := slices.Sorted(slices.Values(r.MessageIDs))
 	headers := erasure.ParseHeaders(r.Headers)
 	q := lookup.Search{Low: low, High: high, May: index.MayArrive(r.toErasureSelection().Channels, r.RoutingKey)}
@@ -185,7 +186,7 @@ func (p *planner) findMatchingOrigins(r *Selection, low, high eventstore.Positio
 			}
 			origin := e
 			if e.Origins != nil {
-				if origin, err = p.Event(eventstore.Position(all[i])); err != nil {
+				if origin, err = p.Event(domain.Position(all[i])); err != nil {
 					return false, err
 				}
 			}
@@ -201,9 +202,9 @@ func (p *planner) findMatchingOrigins(r *Selection, low, high eventstore.Positio
 }
 
 // add adds published messages and their relatives: corrections and partial copies in forks.
-func (p *planner) add(ids []eventstore.MessageID, effect bool) error {
+func (p *planner) add(ids []domain.MessageID, effect bool) error {
 	for {
-		ids = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(ids))), func(id eventstore.MessageID) bool {
+		ids = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(ids))), func(id domain.MessageID) bool {
 			_, known := p.messagesByID[id]
 			return known || id == 0
 		})
@@ -219,8 +220,8 @@ func (p *planner) add(ids []eventstore.MessageID, effect bool) error {
 
 // addGeneration adds a sorted list of new messages to the plan, and returns those directly related to them by a
 // correction or a stream fork.
-func (p *planner) addGeneration(ids []eventstore.MessageID, effect bool) (relatives []eventstore.MessageID, err error) {
-	places := map[erasure.Place][]eventstore.Position{} // events by stream name and offset; several if the name was reused
+func (p *planner) addGeneration(ids []domain.MessageID, effect bool) (relatives []domain.MessageID, err error) {
+	places := map[erasure.Place][]domain.Position{} // events by stream name and offset; several if the name was reused
 	arrive := func(e *wire.Event, i int) {
 		p.pendingCauseIDs = append(p.pendingCauseIDs, e.Messages[i])
 		if e.Offset != nil {
@@ -229,7 +230,7 @@ func (p *planner) addGeneration(ids []eventstore.MessageID, effect bool) (relati
 		}
 	}
 	for _, id := range ids {
-		e, err := p.Event(eventstore.Position(id))
+		e, err := p.Event(domain.Position(id))
 		p.messagesByID[id] = nil
 		if err != nil {
 			return nil, err
@@ -243,10 +244,10 @@ func (p *planner) addGeneration(ids []eventstore.MessageID, effect bool) (relati
 		arrive(e, 0)
 		relatives = append(relatives, eventdata.CorrectedBy(e))
 	}
-	q := lookup.Search{Low: eventstore.Position(ids[0]), High: p.Last, May: func(k *index.Keys) bool { return k.MayDeriveFrom(ids) }}
+	q := lookup.Search{Low: domain.Position(ids[0]), High: p.Last, May: func(k *index.Keys) bool { return k.MayDeriveFrom(ids) }}
 	err = lookup.Each(p.Snapshot, q, func(e *wire.Event) (bool, error) {
 		if _, corrects := slices.BinarySearch(ids, eventdata.CorrectedBy(e)); corrects {
-			relatives = append(relatives, eventstore.MessageID(e.Position))
+			relatives = append(relatives, domain.MessageID(e.Position))
 		}
 		for i := 0; e.Kind == string(eventstore.MessageCopied) && i < min(len(e.Origins), len(e.Messages)); i++ {
 			if _, copies := slices.BinarySearch(ids, e.Origins[i]); copies {
@@ -258,12 +259,12 @@ func (p *planner) addGeneration(ids []eventstore.MessageID, effect bool) (relati
 	if err != nil || len(places) == 0 {
 		return relatives, err
 	}
-	parts, err := p.findForkCopies(places, eventstore.Position(ids[0]))
+	parts, err := p.findForkCopies(places, domain.Position(ids[0]))
 	return append(relatives, parts...), err
 }
 
 // findForkCopies returns the partial copies that Durable Streams forks have made of the messages at the given offsets.
-func (p *planner) findForkCopies(places map[erasure.Place][]eventstore.Position, low eventstore.Position) (parts []eventstore.MessageID, err error) {
+func (p *planner) findForkCopies(places map[erasure.Place][]domain.Position, low domain.Position) (parts []domain.MessageID, err error) {
 	names := map[string]bool{}
 	for place := range places {
 		names[place.Channel] = true
@@ -279,7 +280,7 @@ func (p *planner) findForkCopies(places map[erasure.Place][]eventstore.Position,
 			return true, nil
 		}
 		source, err := p.Channel(fork.Source, declared.Position)
-		if err != nil || !slices.ContainsFunc(arrived, func(at eventstore.Position) bool { return source.Declared < at && at < declared.Position }) {
+		if err != nil || !slices.ContainsFunc(arrived, func(at domain.Position) bool { return source.Declared < at && at < declared.Position }) {
 			return true, err
 		}
 		c, err := p.Channel(declared.Channel, declared.Position)
@@ -288,7 +289,7 @@ func (p *planner) findForkCopies(places map[erasure.Place][]eventstore.Position,
 		}
 		return true, p.Arrivals([]string{declared.Channel}, declared.Position, cmp.Or(c.Deleted, p.Last), func(e *wire.Event) (bool, error) {
 			if e.Origins == nil && e.Offset != nil && *e.Offset == fork.Offset {
-				parts = append(parts, eventstore.MessageID(e.Position))
+				parts = append(parts, domain.MessageID(e.Position))
 			}
 			return eventdata.OrZero(e.Offset) < fork.Offset, nil
 		})
@@ -299,7 +300,7 @@ func (p *planner) findForkCopies(places map[erasure.Place][]eventstore.Position,
 // addCausedMessages extends the plan by one level of causation: it adds the messages, up to the position last, that were
 // directly caused by those queued in p.causes. Unless all is true, it fetches only enough to exceed the listing limit,
 // maxListedEffects.
-func (p *planner) addCausedMessages(last eventstore.Position, all bool) error {
+func (p *planner) addCausedMessages(last domain.Position, all bool) error {
 	limit := maxListedEffects + 1 + len(p.messagesByID) // leave room for results that the plan already contains
 	if all {
 		limit = int(p.Last)

@@ -9,13 +9,13 @@ import (
 	"slices"
 	"time"
 
-	"leat/eventstore"
 	"leat/eventstore/archive/internal/eventdata"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 )
@@ -24,7 +24,7 @@ import (
 type ErasingSource interface {
 	writer.Source
 	// Erase erases messages, which the log may have dropped.
-	Erase(ctx context.Context, actor, reason string, ids []eventstore.MessageID) error
+	Erase(ctx context.Context, actor, reason string, ids []domain.MessageID) error
 	// EraseResidues erases what dropped messages have left in the log, such as the state of their keys.
 	EraseResidues(ctx context.Context, actor, reason string, residues []erasure.Residue) error
 }
@@ -33,21 +33,21 @@ type ErasingSource interface {
 type Request struct {
 	ID            int64
 	Selection     Selection
-	Last          eventstore.Position // messages after this position are not erased
+	Last          domain.Position // messages after this position are not erased
 	Actor, Reason string
 	Due           bool      // false while the erasure is still running in the log
 	DueAt         time.Time // when the erasure finished in the log; zero if unknown
 	// Selected lists the messages that the erasure in the log matched in the range that retention has compacted or
 	// dropped. A search may no longer find them, because their archive files may lose the key and headers before this
 	// Request is planned.
-	Selected []eventstore.MessageID
+	Selected []domain.MessageID
 	Residues []erasure.Residue // the keys, offsets and producers of the messages, for the same reason
 
 	plan       *ErasurePlan
-	plannedIDs []eventstore.MessageID // the messages to erase, in ascending order
+	plannedIDs []domain.MessageID // the messages to erase, in ascending order
 	leftovers  Leftovers
-	damageErr  error                                                            // the damaged files that may hold something to erase
-	Save       func(ctx context.Context, selected []eventstore.MessageID) error `db:"-"` // stores these and Residues for the next attempt; may be nil
+	damageErr  error                                                        // the damaged files that may hold something to erase
+	Save       func(ctx context.Context, selected []domain.MessageID) error `db:"-"` // stores these and Residues for the next attempt; may be nil
 }
 
 // ApplyRequests carries out erasures, and returns the ids of those that are complete in all files. There may be some despite an error.
@@ -74,8 +74,8 @@ func ApplyRequests(ctx context.Context, m *layout.Manifest, from ErasingSource, 
 // file changes, because after an interruption that record is the only way to find the messages.
 type requestBatch struct {
 	*Session
-	log              ErasingSource       // nil if the source cannot erase
-	endBeforeCatchUp eventstore.Position // the archive's last position before this batch archived new events
+	log              ErasingSource   // nil if the source cannot erase
+	endBeforeCatchUp domain.Position // the archive's last position before this batch archived new events
 	drop             writer.Drop
 }
 
@@ -139,7 +139,7 @@ func affectsAllRequests(ctx context.Context, err error) bool {
 
 // sealLog extends the log's hash chain over all committed events. An open transaction would keep later events, including
 // erasures, out of the chain. So seal reads to the end of the log, which waits for that transaction or fails with Busy.
-func (b *requestBatch) sealLog(ctx context.Context) (eventstore.Position, error) {
+func (b *requestBatch) sealLog(ctx context.Context) (domain.Position, error) {
 	sealed, err := b.log.Seal(ctx)
 	if err == nil {
 		err = b.log.Copy(ctx, io.Discard, sealed+1, 0, false)
@@ -153,7 +153,7 @@ func (b *requestBatch) sealLog(ctx context.Context) (eventstore.Position, error)
 func (b *requestBatch) archiveNewEvents(ctx context.Context) error {
 	sealed, err := b.sealLog(ctx)
 	if err == nil {
-		_, err = writer.Extend(ctx, b.Manifest, b.From, b.Dir.Store, b.Manifest.LastFormat(), writer.Goal{Sealed: sealed, AfterFile: b.afterFile}, func(_, _ eventstore.Position) {})
+		_, err = writer.Extend(ctx, b.Manifest, b.From, b.Dir.Store, b.Manifest.LastFormat(), writer.Goal{Sealed: sealed, AfterFile: b.afterFile}, func(_, _ domain.Position) {})
 	}
 	return err
 }
@@ -170,8 +170,8 @@ func (b *requestBatch) planAndEraseInLog(ctx context.Context, r *Request) error 
 	if err != nil {
 		return err
 	}
-	var inLog []eventstore.MessageID // messages already erased in the log, whose related messages may exist only in the archive
-	recorded := map[eventstore.MessageID]bool{}
+	var inLog []domain.MessageID // messages already erased in the log, whose related messages may exist only in the archive
+	recorded := map[domain.MessageID]bool{}
 	for i := range events {
 		for _, id := range events[i].Messages {
 			recorded[id] = true
@@ -192,9 +192,9 @@ func (b *requestBatch) planAndEraseInLog(ctx context.Context, r *Request) error 
 		return err
 	}
 	r.damageErr = errors.Join(r.plan.Damaged, damage)
-	var ids []eventstore.MessageID
+	var ids []domain.MessageID
 	for _, m := range r.plan.Messages { // skip messages that the erasure still running in the log will erase and count itself
-		if !recorded[m.MessageID] && (r.Due || m.Effect || eventstore.Position(m.MessageID) <= b.drop.To) {
+		if !recorded[m.MessageID] && (r.Due || m.Effect || domain.Position(m.MessageID) <= b.drop.To) {
 			ids = append(ids, m.MessageID)
 		}
 	}
@@ -218,9 +218,9 @@ func (b *requestBatch) applyToFiles(ctx context.Context, requests []*Request) er
 		return err
 	}
 	plannedTo := b.drop.To
-	handled := map[eventstore.MessageID]bool{}
-	withLeftovers := map[*Request][]eventstore.MessageID{}
-	planEdits := func(r *Request, ids []eventstore.MessageID) (err error) {
+	handled := map[domain.MessageID]bool{}
+	withLeftovers := map[*Request][]domain.MessageID{}
+	planEdits := func(r *Request, ids []domain.MessageID) (err error) {
 		if r.leftovers, err = b.planArchiveOnlyEdits(ctx, b.drop, x, ids, r.Selection.toErasureSelection(), r); err != nil {
 			return err
 		}
@@ -233,10 +233,10 @@ func (b *requestBatch) applyToFiles(ctx context.Context, requests []*Request) er
 		return b.eraseInLog(ctx, r, r.leftovers) // must precede the rewrite, after which these copies and keys cannot be found
 	}
 	for _, r := range append(slices.Clip(requests), &Request{Actor: "leat"}) { // the last one takes the messages that no request has planned
-		if i := slices.IndexFunc(r.plannedIDs, func(id eventstore.MessageID) bool { return x.erasedEventByMessage[id] == 0 }); i >= 0 {
+		if i := slices.IndexFunc(r.plannedIDs, func(id domain.MessageID) bool { return x.erasedEventByMessage[id] == 0 }); i >= 0 {
 			return fmt.Errorf("the log has not recorded the erasure of message %d", r.plannedIDs[i])
 		}
-		ids := slices.DeleteFunc(slices.Clone(rest), func(id eventstore.MessageID) bool {
+		ids := slices.DeleteFunc(slices.Clone(rest), func(id domain.MessageID) bool {
 			return r.plan == nil && handled[id] || r.plan != nil && !r.plan.includes(id)
 		})
 		ids = slices.Compact(slices.Sorted(slices.Values(append(ids, r.plannedIDs...))))
@@ -250,7 +250,7 @@ func (b *requestBatch) applyToFiles(ctx context.Context, requests []*Request) er
 	if rest, last, err = b.addPendingErasures(ctx, x, last); err != nil {
 		return err
 	}
-	if rest = slices.DeleteFunc(rest, func(id eventstore.MessageID) bool { return handled[id] }); len(rest) > 0 {
+	if rest = slices.DeleteFunc(rest, func(id domain.MessageID) bool { return handled[id] }); len(rest) > 0 {
 		slices.Sort(rest)
 		if err := planEdits(&Request{Actor: "leat"}, rest); err != nil {
 			return err
@@ -293,7 +293,7 @@ func (b *requestBatch) markDamagedRequests(ctx context.Context, requests []*Requ
 			if err := x.addEvent(&events[i]); err != nil {
 				return err
 			}
-			if !slices.ContainsFunc(x.affectedPositions(), func(p eventstore.Position) bool { return damage.From <= p && p <= damage.To }) {
+			if !slices.ContainsFunc(x.affectedPositions(), func(p domain.Position) bool { return damage.From <= p && p <= damage.To }) {
 				continue
 			}
 			for _, r := range requests {
@@ -312,7 +312,7 @@ func (b *requestBatch) markDamagedRequests(ctx context.Context, requests []*Requ
 //
 // An erasure records no edits for the events that retention dropped before it. So this updates b.drop after it has read the
 // erasures: an older value would leave those events to neither the log's edits nor the archive's.
-func (b *requestBatch) addPendingErasures(ctx context.Context, x *erasures, after eventstore.Position) (ids []eventstore.MessageID, last eventstore.Position, err error) {
+func (b *requestBatch) addPendingErasures(ctx context.Context, x *erasures, after domain.Position) (ids []domain.MessageID, last domain.Position, err error) {
 	events, last, err := b.pendingErasureEvents(ctx, b.endBeforeCatchUp)
 	for i := 0; err == nil && i < len(events); i++ {
 		if e := &events[i]; e.Position > after {

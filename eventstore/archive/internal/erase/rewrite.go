@@ -12,6 +12,7 @@ import (
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/wire"
 )
@@ -23,8 +24,8 @@ type rewriter struct {
 	log       writer.Source
 	dir       storage.Store
 	erasures  *erasures
-	erasedTo  eventstore.Position // the erasures are those up to this position
-	droppedTo eventstore.Position
+	erasedTo  domain.Position // the erasures are those up to this position
+	droppedTo domain.Position
 }
 
 // rewrite is the new version of one file.

@@ -13,6 +13,7 @@ import (
 	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -56,7 +57,7 @@ func (w *Session) ReadIntact(ctx context.Context, use func(*lookup.Snapshot) err
 
 // Apply applies the erasures of the log to the files of the archive. since is the last position of the
 // archive before this run.
-func Apply(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store, since eventstore.Position) error {
+func Apply(ctx context.Context, m *layout.Manifest, from writer.Source, dir storage.Store, since domain.Position) error {
 	b := newRequestBatch(m, from, dir, since)
 	defer b.Close()
 	events, last, err := b.pendingErasureEvents(ctx, since)
@@ -77,13 +78,13 @@ func ApplyArchived(ctx context.Context, m *layout.Manifest, from writer.Source, 
 	return b.applyToFiles(ctx, nil)
 }
 
-func newRequestBatch(m *layout.Manifest, from writer.Source, dir storage.Store, since eventstore.Position) *requestBatch {
+func newRequestBatch(m *layout.Manifest, from writer.Source, dir storage.Store, since domain.Position) *requestBatch {
 	log, _ := from.(ErasingSource)
 	return &requestBatch{Session: Locked(m, from, dir), log: log, endBeforeCatchUp: since}
 }
 
 // markErasedUpTo notes that the erasures up to a position are applied, unless a damaged file has prevented that.
-func (w *Session) markErasedUpTo(last eventstore.Position) error {
+func (w *Session) markErasedUpTo(last domain.Position) error {
 	if err := w.unerasedDamagedFiles.Err(); err != nil || w.Manifest.Erased == last {
 		return err
 	}
@@ -93,7 +94,7 @@ func (w *Session) markErasedUpTo(last eventstore.Position) error {
 
 // pendingErasureEvents returns the message.erased events that may not be applied to the files yet, and the last position examined.
 // Events after since are read from the log.
-func (w *Session) pendingErasureEvents(ctx context.Context, since eventstore.Position) (events []wire.Event, last eventstore.Position, err error) {
+func (w *Session) pendingErasureEvents(ctx context.Context, since domain.Position) (events []wire.Event, last domain.Position, err error) {
 	last = max(w.Manifest.Last(), w.Manifest.Erased)
 	if w.Manifest.Erased < since && len(w.Manifest.Files) > 0 { // an earlier run was interrupted before it applied its erasures
 		err = w.Reader.ReadAt(ctx, w.Manifest, func(s *lookup.Snapshot) error {
@@ -112,7 +113,7 @@ func (w *Session) pendingErasureEvents(ctx context.Context, since eventstore.Pos
 		return events, last, nil
 	}
 	for e, err := range w.From.Events(ctx, eventstore.MessageErased, max(since, w.Manifest.Erased)+1) {
-		if errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) && since < w.Manifest.Last() { // retention has followed this run
+		if errors.Is(err, &domain.Error{Code: domain.EventsGone}) && since < w.Manifest.Last() { // retention has followed this run
 			return w.pendingErasureEvents(ctx, w.Manifest.Last())
 		} else if err != nil {
 			return nil, 0, fmt.Errorf("ask which messages were erased: %w", err)
@@ -126,10 +127,10 @@ func (w *Session) pendingErasureEvents(ctx context.Context, since eventstore.Pos
 // rewriteAll rewrites every intact file that the erasures affect, and adds the others to unerasedDamagedFiles. Once a message's
 // routing key is erased, the key's other occurrences can no longer be found. So it goes from newest to oldest, in case
 // it is interrupted. dropped is the position up to which the log has dropped events.
-func (w *Session) rewriteAll(ctx context.Context, to writer.Source, x *erasures, last, dropped eventstore.Position) error {
+func (w *Session) rewriteAll(ctx context.Context, to writer.Source, x *erasures, last, dropped domain.Position) error {
 	var changed []int
 	damage, err := w.ReadIntact(ctx, func(s *lookup.Snapshot) (err error) {
-		var changing []eventstore.Position
+		var changing []domain.Position
 		for _, p := range x.affectedPositions() {
 			if changes, err := x.changesEventAt(s, p); err != nil {
 				return fmt.Errorf("erase at position %d: %w", p, err)
@@ -153,7 +154,7 @@ func (w *Session) rewriteAll(ctx context.Context, to writer.Source, x *erasures,
 }
 
 // changesEventAt reports whether the erasures change the event at a position.
-func (x *erasures) changesEventAt(s *lookup.Snapshot, p eventstore.Position) (bool, error) {
+func (x *erasures) changesEventAt(s *lookup.Snapshot, p domain.Position) (bool, error) {
 	e, err := s.Event(p)
 	if e == nil {
 		return false, err

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/wire"
 )
@@ -28,9 +29,9 @@ func Weight(e *wire.Event) int {
 }
 
 // CorrectedBy returns the origin ID of a dead letter if the event publishes an edited version of it, and otherwise 0.
-func CorrectedBy(e *wire.Event) eventstore.MessageID {
+func CorrectedBy(e *wire.Event) domain.MessageID {
 	var data struct {
-		Origin eventstore.MessageID `json:"correctedOrigin"`
+		Origin domain.MessageID `json:"correctedOrigin"`
 	}
 	if e.Kind != string(eventstore.MessagePublished) || !bytes.Contains(e.Data, []byte(`"correctedOrigin"`)) || json.Unmarshal(e.Data, &data) != nil {
 		return 0
@@ -39,9 +40,9 @@ func CorrectedBy(e *wire.Event) eventstore.MessageID {
 }
 
 // ScheduledBy returns the message of a schedule.advanced event, or 0.
-func ScheduledBy(e *wire.Event) eventstore.MessageID {
+func ScheduledBy(e *wire.Event) domain.MessageID {
 	var data struct {
-		Message eventstore.MessageID `json:"message_id"`
+		Message domain.MessageID `json:"message_id"`
 	}
 	if e.Kind != string(eventstore.ScheduleAdvanced) || json.Unmarshal(e.Data, &data) != nil {
 		return 0
@@ -62,9 +63,9 @@ func CutBy(e *wire.Event) *eventstore.Fork {
 }
 
 // CausesOf returns the message IDs in the causedBy field of a message.published event, or nil for other events.
-func CausesOf(e *wire.Event) []eventstore.MessageID {
+func CausesOf(e *wire.Event) []domain.MessageID {
 	var data struct {
-		Causes []eventstore.MessageID `json:"causedBy"`
+		Causes []domain.MessageID `json:"causedBy"`
 	}
 	if e.Kind != string(eventstore.MessagePublished) || !bytes.Contains(e.Data, []byte(`"causedBy"`)) || json.Unmarshal(e.Data, &data) != nil {
 		return nil
@@ -94,7 +95,7 @@ func CurrentKind(e *wire.Event) string {
 
 // OriginsOf returns the origin IDs (IDs of the originally published messages) of the messages that an event publishes
 // or copies into its channel.
-func OriginsOf(e *wire.Event) []eventstore.MessageID {
+func OriginsOf(e *wire.Event) []domain.MessageID {
 	if e.Kind == string(eventstore.MessagePublished) {
 		return e.Messages
 	}
@@ -110,7 +111,7 @@ func IsErased(e *wire.Event) bool {
 		return false
 	}
 	erasure, err := strconv.ParseInt(string(bytes.TrimSuffix(digits, []byte("}"))), 10, 64)
-	return err == nil && eventstore.Position(erasure) > e.Position
+	return err == nil && domain.Position(erasure) > e.Position
 }
 
 // IsBlank reports whether an event is that of an erased message or schedule.

@@ -14,6 +14,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 )
@@ -40,11 +41,11 @@ func (x *Index) ListsKinds() bool {
 // Block is a sequence of consecutive events within a chunk.
 type Block struct {
 	Keys
-	Chunk  int                 `json:"chunk"`
-	Skip   int64               `json:"skip,omitempty"` // number of events that precede the block in its chunk
-	Events int64               `json:"events"`
-	First  eventstore.Position `json:"first"`
-	Last   eventstore.Position `json:"last"`
+	Chunk  int             `json:"chunk"`
+	Skip   int64           `json:"skip,omitempty"` // number of events that precede the block in its chunk
+	Events int64           `json:"events"`
+	First  domain.Position `json:"first"`
+	Last   domain.Position `json:"last"`
 }
 
 // AddBlocks divides a chunk's events into index blocks. It also collects their terms (hashed routing keys and cause
@@ -123,7 +124,7 @@ type Details struct {
 
 	// Kinds are the sorted kinds of the events. Releases before 1.14.0 leave them out of an index that they write, and
 	// ignore them in one that they read or verify. So they need no version of their own.
-	Kinds []eventstore.Kind `json:"kinds,omitempty"`
+	Kinds []domain.Kind `json:"kinds,omitempty"`
 }
 
 // detailsVersion is the version of the optional index fields in the details struct. Increment it whenever their
@@ -140,7 +141,7 @@ func (k *Keys) MayHaveTerm(terms []Term) bool {
 }
 
 // MayDeriveFrom reports whether the events may include a copy or correction of any of the sorted ids.
-func (k *Keys) MayDeriveFrom(ids []eventstore.MessageID) bool {
+func (k *Keys) MayDeriveFrom(ids []domain.MessageID) bool {
 	if !k.Detailed() {
 		return len(ids) > 0
 	}
@@ -156,11 +157,11 @@ func (k *Keys) MayFork(streams []int64) bool {
 func (k *Keys) ListsKinds() bool { return k.Detailed() && len(k.Kinds) > 0 }
 
 // mayHaveAnyKind reports whether the events may include one of some kinds. An empty list matches anything.
-func (k *Keys) mayHaveAnyKind(kinds []eventstore.Kind) bool {
+func (k *Keys) mayHaveAnyKind(kinds []domain.Kind) bool {
 	return len(kinds) == 0 || slices.ContainsFunc(kinds, k.mayHaveKind)
 }
 
-func (k *Keys) mayHaveKind(kind eventstore.Kind) bool {
+func (k *Keys) mayHaveKind(kind domain.Kind) bool {
 	switch {
 	case k.ListsKinds():
 		return slices.Contains(k.Kinds, kind)
@@ -225,7 +226,7 @@ func (k *Keys) add(e *wire.Event, terms map[Term]bool) {
 		terms[CauseTerm(id)] = true
 	}
 	channel := ChannelKey(e.Channel)
-	switch eventstore.Kind(e.Kind) {
+	switch domain.Kind(e.Kind) {
 	case eventstore.MessagePublished, eventstore.MessageCopied:
 		k.Arrivals.add(channel, channel)
 	case eventstore.ChannelDeclared, eventstore.ChannelAltered, eventstore.ChannelDeleted, eventstore.CatalogSnapshot:
@@ -244,7 +245,7 @@ func (d *Details) addDetails(e *wire.Event, terms map[Term]bool) {
 	t := erasure.TracesOf(e)
 	d.Version = detailsVersion
 	d.Topics |= t.Topics
-	d.addKind(eventstore.Kind(eventdata.CurrentKind(e)))
+	d.addKind(domain.Kind(eventdata.CurrentKind(e)))
 	d.Erasures = d.Erasures || e.Kind == string(eventstore.MessageErased)
 	d.Blanks = d.Blanks || eventdata.IsBlank(e)
 	for _, key := range t.Keys {
@@ -264,7 +265,7 @@ func (d *Details) addDetails(e *wire.Event, terms map[Term]bool) {
 	}
 }
 
-func (d *Details) addKind(kind eventstore.Kind) {
+func (d *Details) addKind(kind domain.Kind) {
 	if i, found := slices.BinarySearch(d.Kinds, kind); !found {
 		d.Kinds = slices.Insert(d.Kinds, i, kind)
 	}
@@ -366,7 +367,7 @@ func KeyTerms(keys ...string) []Term {
 }
 
 // CauseTerm returns the term of a cause.
-func CauseTerm(id eventstore.MessageID) Term { return Term(splitMix64(uint64(id))) }
+func CauseTerm(id domain.MessageID) Term { return Term(splitMix64(uint64(id))) }
 
 // splitMix64 is the finalizer of SplitMix64.
 func splitMix64(n uint64) uint64 {
@@ -433,7 +434,7 @@ func MayArrive(channels []string, key *string) func(*Keys) bool {
 
 // MayMatch returns an index filter for the files and blocks that may have an event in a period, of some kinds and with a
 // routing key. Zero values match anything; the empty key is not indexed.
-func MayMatch(since, until time.Time, kinds []eventstore.Kind, key string) func(*Keys) bool {
+func MayMatch(since, until time.Time, kinds []domain.Kind, key string) func(*Keys) bool {
 	terms := KeyTerms(key)
 	return func(k *Keys) bool {
 		inPeriod := k.Latest >= since.UnixMicro() && (until.IsZero() || time.UnixMicro(k.Earliest).Before(until))

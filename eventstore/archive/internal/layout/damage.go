@@ -12,14 +12,14 @@ import (
 	"sync"
 	"syscall"
 
-	"leat/eventstore"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 )
 
 // FileError is an error that one file of the archive may have caused.
 type FileError struct {
 	Name     string
-	From, To eventstore.Position
+	From, To domain.Position
 	err      error
 }
 
@@ -130,7 +130,7 @@ func (d *DamageList) Err() error {
 const maxDescribedFiles = 20
 
 // ErrDamaged returns the ArchiveDamaged error that names some files.
-func ErrDamaged(files ...*FileError) *eventstore.Error {
+func ErrDamaged(files ...*FileError) *domain.Error {
 	texts := []string{}
 	causes := []error{}
 	for i, f := range files {
@@ -142,14 +142,14 @@ func ErrDamaged(files ...*FileError) *eventstore.Error {
 	if more := len(files) - maxDescribedFiles; more > 0 {
 		texts = append(texts, fmt.Sprintf("%d more files up to position %d", more, files[len(files)-1].To))
 	}
-	e := eventstore.NewError(eventstore.ArchiveDamaged, "The archive is damaged at %s.", strings.Join(texts, ", and at "))
+	e := domain.NewError(domain.ArchiveDamaged, "The archive is damaged at %s.", strings.Join(texts, ", and at "))
 	e.Cause = errors.Join(causes...)
 	return e
 }
 
 // IsDamage reports whether an error is ArchiveDamaged.
 func IsDamage(err error) bool {
-	return errors.Is(err, &eventstore.Error{Code: eventstore.ArchiveDamaged})
+	return errors.Is(err, &domain.Error{Code: domain.ArchiveDamaged})
 }
 
 // Inspect reads the file and its Merkle tree, and returns any corruption as damage. A storage outage is returned as err

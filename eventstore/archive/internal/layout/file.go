@@ -12,9 +12,9 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"leat/eventstore"
 	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/wire"
 )
@@ -54,7 +54,7 @@ func (f *File) checkDigest(dir storage.Store, content io.Reader) error {
 	sum := sha256.New()
 	if _, err := io.Copy(sum, content); err != nil {
 		return fmt.Errorf("read %s: %w", dir.Path(f.Name), err)
-	} else if eventstore.Digest(sum.Sum(nil)) != f.SHA256 {
+	} else if domain.Digest(sum.Sum(nil)) != f.SHA256 {
 		return fmt.Errorf("%s %w", dir.Path(f.Name), errDigest)
 	}
 	return nil
@@ -99,7 +99,7 @@ type TreeFile struct {
 	// before it.
 	Segments []tree.Stored `json:"segments"`
 	// The seals that cover this file but whose log.sealed events come after it, keyed by the position of that event.
-	Seals map[eventstore.Position]eventstore.Seal `json:"seals,omitempty"`
+	Seals map[domain.Position]domain.Seal `json:"seals,omitempty"`
 }
 
 func (f *File) treeFileName() string { return f.Name + treeExtension }
@@ -176,7 +176,7 @@ func (f *File) Pack(dir storage.Store, events int64, lines func(io.Writer) error
 			return fmt.Errorf("the log gave %d events, and %d were sealed", f.Events, events)
 		}
 		if f.Format == codec.Parquet {
-			if err := verifyParquet(file, eventstore.Digest(text.Sum(nil))); err != nil {
+			if err := verifyParquet(file, domain.Digest(text.Sum(nil))); err != nil {
 				return err
 			}
 		}
@@ -186,7 +186,7 @@ func (f *File) Pack(dir storage.Store, events int64, lines func(io.Writer) error
 
 // verifyParquet reads a new Parquet file back, and checks that it yields the same lines. The log may be dropped afterwards, so
 // a bug in the Parquet library must not go unnoticed.
-func verifyParquet(file *os.File, lines eventstore.Digest) error {
+func verifyParquet(file *os.File, lines domain.Digest) error {
 	table, err := storage.Local(file)
 	if err != nil {
 		return err
@@ -200,7 +200,7 @@ func verifyParquet(file *os.File, lines eventstore.Digest) error {
 	if err != nil {
 		return fmt.Errorf("read back what was written: %w", err)
 	}
-	if eventstore.Digest(sum.Sum(nil)) != lines {
+	if domain.Digest(sum.Sum(nil)) != lines {
 		return errors.New("read back what was written: other events than were written")
 	}
 	return nil

@@ -16,10 +16,10 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"leat/eventstore"
 	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -152,7 +152,7 @@ func (f *File) indexChecksum(packed []byte) []byte {
 // AddIndexes is AddIndexes for a locked archive. It replaces the indexes and summaries that lack the fields which
 // suffices asks for, and adds the files that it cannot read to a list.
 func (m *Manifest) AddIndexes(
-	ctx context.Context, dir storage.Store, suffices func(*index.Keys) bool, damage *DamageList, progress func(done, end eventstore.Position),
+	ctx context.Context, dir storage.Store, suffices func(*index.Keys) bool, damage *DamageList, progress func(done, end domain.Position),
 ) (added int, err error) {
 	for i := range m.Files {
 		f := &m.Files[i]

@@ -14,6 +14,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 )
 
 // The name of the manifest, and its format.
@@ -27,10 +28,10 @@ type Manifest struct {
 	Format string `json:"format"`
 	Files  []File `json:"files"`
 	// All erasures up to this position have been applied to all files.
-	Erased eventstore.Position `json:"erased"`
+	Erased domain.Position `json:"erased"`
 	// Erasing lists the messages of an unfinished erasure in an archive that the log no longer appends to. Once they
 	// are partly erased, the erasure's selector may no longer find them.
-	Erasing []eventstore.MessageID `json:"erasing,omitempty"`
+	Erasing []domain.MessageID `json:"erasing,omitempty"`
 
 	// The rest is the state of a run. storedManifest says which of it is saved.
 	Owner   Owner           `json:"-"`
@@ -44,19 +45,19 @@ type Manifest struct {
 
 // File is a range of the log in a file.
 type File struct {
-	Name     string              `json:"file"`
-	Format   codec.Format        `json:"format"`
-	From     eventstore.Position `json:"from"`
-	To       eventstore.Position `json:"to"`
-	Events   int64               `json:"events"`
-	Bytes    int64               `json:"bytes"` // uncompressed size, as NDJSON
-	Size     int64               `json:"size"`  // size of the stored file
-	SHA256   eventstore.Digest   `json:"sha256"`
-	Digest   eventstore.Digest   `json:"digest"`   // digest of the hash chain at To
-	Previous eventstore.Digest   `json:"previous"` // digest of the hash chain before From
-	Seal     eventstore.Position `json:"seal"`     // position of the log.sealed event that covers the end of the file
+	Name     string          `json:"file"`
+	Format   codec.Format    `json:"format"`
+	From     domain.Position `json:"from"`
+	To       domain.Position `json:"to"`
+	Events   int64           `json:"events"`
+	Bytes    int64           `json:"bytes"` // uncompressed size, as NDJSON
+	Size     int64           `json:"size"`  // size of the stored file
+	SHA256   domain.Digest   `json:"sha256"`
+	Digest   domain.Digest   `json:"digest"`   // digest of the hash chain at To
+	Previous domain.Digest   `json:"previous"` // digest of the hash chain before From
+	Seal     domain.Position `json:"seal"`     // position of the log.sealed event that covers the end of the file
 	// Position of the last erasure for which the file was rewritten, or 0 if it never was.
-	Erased eventstore.Position `json:"erased,omitempty"`
+	Erased domain.Position `json:"erased,omitempty"`
 	// The broker's confirmation that an erasure rewrote the file (evidence.Keys.Receipt). It is set if the log could no
 	// longer append to the archive.
 	Receipt string `json:"receipt,omitempty"`
@@ -66,9 +67,9 @@ type File struct {
 	Transactions string `json:"transactions,omitempty"`
 	// End positions of the file's sealed ranges (links in the log's hash chain), other than the last, whose log.sealed
 	// events lie beyond the file. A restore recomputes their digests.
-	SealEnds []eventstore.Position `json:"sealEnds,omitempty"`
+	SealEnds []domain.Position `json:"sealEnds,omitempty"`
 	// The first and last positions of the log's gaps that begin in the file. Releases up to 1.5.0 do not record them.
-	Missing [][2]eventstore.Position `json:"missing,omitempty"`
+	Missing [][2]domain.Position `json:"missing,omitempty"`
 	// Whether a .tree sidecar file holds the salts and hashes of the events.
 	Tree bool `json:"tree,omitempty"`
 	// A summary of the .index sidecar file, which lets a lookup skip both the index and the events.
@@ -79,8 +80,8 @@ type File struct {
 }
 
 // Cursor returns the point in the log's hash chain at the end of the file.
-func (f *File) Cursor() eventstore.ChainPoint {
-	return eventstore.ChainPoint{To: f.To, Digest: f.Digest, Seal: f.Seal}
+func (f *File) Cursor() domain.ChainPoint {
+	return domain.ChainPoint{To: f.To, Digest: f.Digest, Seal: f.Seal}
 }
 
 // Kept reports whether the file holds compacted events: those that retention preserved from a range that it dropped
@@ -89,7 +90,7 @@ func (f *File) Cursor() eventstore.ChainPoint {
 func (f *File) Kept() bool { return f.Digest == f.Previous }
 
 // CompleteFrom returns the position from which the archive has all events.
-func (m *Manifest) CompleteFrom() eventstore.Position {
+func (m *Manifest) CompleteFrom() domain.Position {
 	for _, f := range m.Files {
 		if !f.Kept() {
 			return f.From
@@ -208,7 +209,7 @@ func (m *Manifest) Fence(dir storage.Store, fresh bool) error {
 // Leftovers returns the files that a run has written and the manifest does not list, in the order of their names.
 func (m *Manifest) Leftovers(sizes map[string]int64) (left []string) {
 	listed := map[string]bool{}
-	starts := map[eventstore.Position]bool{}
+	starts := map[domain.Position]bool{}
 	for _, f := range m.Files {
 		listed[f.Name] = true
 		starts[f.From] = true
@@ -236,7 +237,7 @@ func (m *Manifest) Leftovers(sizes map[string]int64) (left []string) {
 }
 
 // Last returns the last position of the archive, or 0.
-func (m *Manifest) Last() eventstore.Position {
+func (m *Manifest) Last() domain.Position {
 	if len(m.Files) == 0 {
 		return 0
 	}
@@ -265,9 +266,9 @@ func IsTemporary(name string) bool {
 
 // End returns the point in the log's hash chain where the archive ends, or the zero point for the beginning of the
 // chain.
-func (m *Manifest) End() eventstore.ChainPoint {
+func (m *Manifest) End() domain.ChainPoint {
 	if len(m.Files) == 0 {
-		return eventstore.ChainPoint{}
+		return domain.ChainPoint{}
 	}
 	return m.Files[len(m.Files)-1].Cursor()
 }
@@ -280,13 +281,13 @@ func (f *File) Archived() eventstore.ArchivedRange {
 // Owner is the manifest's record of the database that may write to the archive. Earlier releases ignore it, and drop it
 // when they save the manifest.
 type Owner struct {
-	Database string              `json:"database"`
-	Since    time.Time           `json:"since"`             // only a later takeover changes the owner
-	TakenAt  eventstore.Position `json:"takenAt,omitempty"` // where the archive ended at the takeover, if there was one
+	Database string          `json:"database"`
+	Since    time.Time       `json:"since"`             // only a later takeover changes the owner
+	TakenAt  domain.Position `json:"takenAt,omitempty"` // where the archive ended at the takeover, if there was one
 }
 
 // CheckEnd returns an error if the archive has lost files at its end.
-func (m *Manifest) CheckEnd(reached eventstore.Position) error {
+func (m *Manifest) CheckEnd(reached domain.Position) error {
 	if m.Last() >= reached {
 		return nil
 	}
@@ -325,7 +326,7 @@ func CheckFilled(dir storage.Store) error {
 }
 
 // LastErasure returns the position up to which the files may show erasures of the log.
-func (m *Manifest) LastErasure() eventstore.Position {
+func (m *Manifest) LastErasure() domain.Position {
 	last := m.Erased
 	for _, f := range m.Files {
 		if f.Receipt != "" {
@@ -341,5 +342,5 @@ func (m *Manifest) Digest() string {
 	for _, f := range m.Files {
 		sum.Write(f.SHA256[:])
 	}
-	return eventstore.Digest(sum.Sum(nil)).String()
+	return domain.Digest(sum.Sum(nil)).String()
 }

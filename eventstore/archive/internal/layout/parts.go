@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"leat/eventstore"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
 
@@ -39,9 +39,9 @@ type storedManifest struct {
 // Part is an immutable file with consecutive entries of the manifest. Thanks to parts, adding a file to an old archive
 // costs about as much as adding one to a new archive.
 type Part struct {
-	Name   string            `json:"file"`
-	Files  int               `json:"files"`
-	SHA256 eventstore.Digest `json:"sha256"`
+	Name   string        `json:"file"`
+	Files  int           `json:"files"`
+	SHA256 domain.Digest `json:"sha256"`
 }
 
 // IsPart reports whether a name is that of a part of the manifest.

@@ -9,9 +9,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
 	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 )
 
 // meter counts the bytes of manifests and parts that are read and written.
@@ -63,7 +63,7 @@ func TestManifestInParts(t *testing.T) {
 	// Changing an old manifest entry replaces only the part file that contains it.
 	earlier := m.Parts[3]
 	changed := &m.Files[3*earlier.Files]
-	changed.Erased = eventstore.Position(7)
+	changed.Erased = domain.Position(7)
 	changed.Name = changed.WantedName()
 	require.NoError(t, m.Save(dir))
 	read, err := ReadManifest(dir)

@@ -20,6 +20,7 @@ import (
 	"leat/eventstore/archive/internal/eventdata"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/wire"
 )
@@ -29,48 +30,48 @@ import (
 type Survey struct {
 	Channels          []*Channel            // in the order of their first events
 	byName            map[string][]*Channel // a name may be deleted and declared again
-	channelByPosition map[eventstore.Position]*Channel
+	channelByPosition map[domain.Position]*Channel
 	channelByRelay    map[string]*Channel
 
 	// Events that retention kept below this position may belong to any earlier channel of the same name.
-	retentionBoundary eventstore.Position
+	retentionBoundary domain.Position
 	earlierChannels   map[string][]*Channel
 
-	First   eventstore.Position // the first event that was read
-	Format  int                 // storage format 1 or 2, inferred from the first channel settings; 0: unknown
-	Current eventstore.Position // from this position on, no seal (log digest) uses storage format 1; 0: unknown
+	First   domain.Position // the first event that was read
+	Format  int             // storage format 1 or 2, inferred from the first channel settings; 0: unknown
+	Current domain.Position // from this position on, no seal (log digest) uses storage format 1; 0: unknown
 }
 
 // Channel is one incarnation of a channel name, from declaration to deletion.
 type Channel struct {
 	Name     string
-	ID       eventstore.ChannelID
-	Declared eventstore.Position // position of the declaration; 0: before the archive begins
-	First    eventstore.Position
+	ID       domain.ChannelID
+	Declared domain.Position // position of the declaration; 0: before the archive begins
+	First    domain.Position
 }
 
 // channelHints holds the fields of event data from which channel IDs can be inferred.
 type channelHints struct {
-	ID       eventstore.ChannelID `json:"id"`
-	SourceID eventstore.ChannelID `json:"source_id"`
-	TargetID eventstore.ChannelID `json:"target_id"`
-	Target   string               `json:"target"`
-	Relay    string               `json:"relay"`
-	Audited  *bool                `json:"audited"` // present for every channel since storage format 2
-	Archive  string               `json:"archive"`
-	Table    string               `json:"table"`
-	Rows     json.RawMessage      `json:"rows"`
+	ID       domain.ChannelID `json:"id"`
+	SourceID domain.ChannelID `json:"source_id"`
+	TargetID domain.ChannelID `json:"target_id"`
+	Target   string           `json:"target"`
+	Relay    string           `json:"relay"`
+	Audited  *bool            `json:"audited"` // present for every channel since storage format 2
+	Archive  string           `json:"archive"`
+	Table    string           `json:"table"`
+	Rows     json.RawMessage  `json:"rows"`
 }
 
 // NewSurvey reads the events that are not about messages from verified files. The archive is complete from begin on.
-func NewSurvey(ctx context.Context, dir storage.Store, files []layout.File, begin eventstore.Position, progress func(events int64)) (*Survey, error) {
-	s := &Survey{byName: map[string][]*Channel{}, channelByPosition: map[eventstore.Position]*Channel{}, channelByRelay: map[string]*Channel{}}
+func NewSurvey(ctx context.Context, dir storage.Store, files []layout.File, begin domain.Position, progress func(events int64)) (*Survey, error) {
+	s := &Survey{byName: map[string][]*Channel{}, channelByPosition: map[domain.Position]*Channel{}, channelByRelay: map[string]*Channel{}}
 	if files[0].Kept() {
 		s.retentionBoundary = begin
 		s.earlierChannels = map[string][]*Channel{}
 	}
 	whole := begin == 1
-	next := eventstore.Position(1)
+	next := domain.Position(1)
 	done := int64(0)
 	for _, f := range files {
 		if err := ctx.Err(); err != nil {
@@ -103,8 +104,8 @@ func isMessageEvent(line []byte) bool {
 	return bytes.HasPrefix(kind, []byte("message."))
 }
 
-func (s *Survey) addEvent(e *wire.Event, begin eventstore.Position) error {
-	kind := eventstore.Kind(e.Kind)
+func (s *Survey) addEvent(e *wire.Event, begin domain.Position) error {
+	kind := domain.Kind(e.Kind)
 	s.First = cmp.Or(s.First, e.Position)
 	own := s.channelByName(e.Channel, e.Position, kind == eventstore.ChannelDeclared)
 	subject, _, _ := strings.Cut(e.Kind, ".")
@@ -140,7 +141,7 @@ func (s *Survey) addEvent(e *wire.Event, begin eventstore.Position) error {
 }
 
 // channelByName returns the latest channel with the given name. It adds a new one if the name is unknown or declared is true.
-func (s *Survey) channelByName(name string, position eventstore.Position, declared bool) *Channel {
+func (s *Survey) channelByName(name string, position domain.Position, declared bool) *Channel {
 	lives := s.byName[name]
 	if !declared && len(lives) > 0 {
 		return lives[len(lives)-1]
@@ -156,11 +157,11 @@ func (s *Survey) channelByName(name string, position eventstore.Position, declar
 	return c
 }
 
-func (s *Survey) addCatalogSnapshot(page []byte, begin, position eventstore.Position) error {
+func (s *Survey) addCatalogSnapshot(page []byte, begin, position domain.Position) error {
 	var rows []struct {
-		ID    eventstore.ChannelID `json:"id"`
-		Name  string               `json:"name"`
-		Epoch eventstore.Position  `json:"epoch"`
+		ID    domain.ChannelID `json:"id"`
+		Name  string           `json:"name"`
+		Epoch domain.Position  `json:"epoch"`
 	}
 	if err := json.Unmarshal(page, &rows); err != nil {
 		return fmt.Errorf("read the snapshot at position %d: %w", position, err)
@@ -179,12 +180,12 @@ func (s *Survey) addCatalogSnapshot(page []byte, begin, position eventstore.Posi
 }
 
 // channelAt returns the channel that had a name at a position, or nil if the name is unknown.
-func (s *Survey) channelAt(name string, position eventstore.Position) *Channel {
+func (s *Survey) channelAt(name string, position domain.Position) *Channel {
 	lives := s.byName[name]
 	if len(lives) == 0 {
 		return nil
 	}
-	after, _ := slices.BinarySearchFunc(lives, position+1, func(c *Channel, p eventstore.Position) int { return cmp.Compare(c.Declared, p) })
+	after, _ := slices.BinarySearchFunc(lives, position+1, func(c *Channel, p domain.Position) int { return cmp.Compare(c.Declared, p) })
 	return lives[max(after-1, 0)]
 }
 
@@ -192,14 +193,14 @@ func (s *Survey) channelAt(name string, position eventstore.Position) *Channel {
 func (s *Survey) ChannelOf(e *wire.Event) *Channel {
 	position := e.Position
 	var data struct {
-		Message   eventstore.Position `json:"message"`
-		Republish eventstore.Position `json:"id"`
-		Replay    eventstore.Position `json:"replay"`
+		Message   domain.Position `json:"message"`
+		Republish domain.Position `json:"id"`
+		Replay    domain.Position `json:"replay"`
 	}
-	switch eventstore.Kind(e.Kind) {
+	switch domain.Kind(e.Kind) {
 	case eventstore.MessageErased, eventstore.MessageRouted:
 		if len(e.Messages) > 0 {
-			position = eventstore.Position(e.Messages[0])
+			position = domain.Position(e.Messages[0])
 		}
 	case eventstore.AccessRead, eventstore.RepublishResumed, eventstore.RepublishAdvanced, eventstore.RepublishFinished:
 		if json.Unmarshal(e.Data, &data) == nil {
@@ -217,11 +218,11 @@ func (s *Survey) ChannelOf(e *wire.Event) *Channel {
 
 // Guess assigns IDs to the channels that no event identifies, as the ID sequence would have done.
 func (s *Survey) Guess() (guessed []eventstore.GuessedChannel) {
-	taken := map[eventstore.ChannelID]bool{0: true}
+	taken := map[domain.ChannelID]bool{0: true}
 	for _, c := range s.Channels {
 		taken[c.ID] = true
 	}
-	var next eventstore.ChannelID
+	var next domain.ChannelID
 	for _, c := range slices.SortedStableFunc(slices.Values(s.Channels), func(a, b *Channel) int { return cmp.Compare(a.Declared, b.Declared) }) {
 		if c.ID == 0 {
 			for taken[next] {
@@ -257,7 +258,7 @@ const (
 type Rows struct{ Data []byte }
 
 // Add appends the row of an event.
-func (r *Rows) Add(e *wire.Event, channel eventstore.ChannelID) {
+func (r *Rows) Add(e *wire.Event, channel domain.ChannelID) {
 	published := e.Kind == string(eventstore.MessagePublished)
 	erased := eventdata.IsErased(e)
 	subject, _, _ := strings.Cut(e.Kind, ".")
@@ -326,7 +327,7 @@ func (r *Rows) appendJSONB(present bool, text []byte) {
 	}
 }
 
-func (r *Rows) appendIDArray(present bool, ids []eventstore.MessageID) {
+func (r *Rows) appendIDArray(present bool, ids []domain.MessageID) {
 	if present && len(ids) == 0 { // PostgreSQL encodes an empty array without dimensions, and the digests depend on that
 		r.appendInt32s(12, 0, 0, pgtype.Int8OID)
 	} else if r.appendFieldLength(present, 20+12*len(ids)) {
@@ -337,7 +338,7 @@ func (r *Rows) appendIDArray(present bool, ids []eventstore.MessageID) {
 	}
 }
 
-func (r *Rows) appendIDRanges(ranges [][2]eventstore.MessageID) {
+func (r *Rows) appendIDRanges(ranges [][2]domain.MessageID) {
 	const size = 1 + 2*12 // bytes per range: one flags byte, and two bounds of 12 bytes each
 	if r.appendFieldLength(len(ranges) > 0, 4+(4+size)*len(ranges)) {
 		r.appendInt32s(len(ranges))
@@ -381,7 +382,7 @@ func (s *Survey) IdentifyAll(dir storage.Store, files []layout.File) error {
 }
 
 // ChannelID returns the ID that a Merkle tree segment has for a channel name, or 0 if it has none or several.
-func ChannelID(segment *tree.Segment, name string) (found eventstore.ChannelID) {
+func ChannelID(segment *tree.Segment, name string) (found domain.ChannelID) {
 	if segment == nil {
 		return 0
 	}

@@ -12,12 +12,13 @@ import (
 	"leat/eventstore/archive/internal/eventdata"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/eventstore/wire"
 )
 
 // Event returns the event at a position, or nil.
-func (s *Snapshot) Event(p eventstore.Position) (*wire.Event, error) {
+func (s *Snapshot) Event(p domain.Position) (*wire.Event, error) {
 	i := s.fileIndexAt(p)
 	if i == len(s.files) || p < s.files[i].From {
 		return nil, nil
@@ -26,12 +27,12 @@ func (s *Snapshot) Event(p eventstore.Position) (*wire.Event, error) {
 	if err != nil {
 		return nil, err
 	}
-	n, _ := slices.BinarySearchFunc(x.Blocks, p, func(b index.Block, p eventstore.Position) int { return cmp.Compare(b.Last, p) })
+	n, _ := slices.BinarySearchFunc(x.Blocks, p, func(b index.Block, p domain.Position) int { return cmp.Compare(b.Last, p) })
 	if n == len(x.Blocks) || p < x.Blocks[n].First {
 		return nil, nil
 	}
 	events, err := s.readBlock(s.files[i], x, n)
-	if at, found := slices.BinarySearchFunc(events, p, func(e *wire.Event, p eventstore.Position) int { return cmp.Compare(e.Position, p) }); found {
+	if at, found := slices.BinarySearchFunc(events, p, func(e *wire.Event, p domain.Position) int { return cmp.Compare(e.Position, p) }); found {
 		return events[at], nil
 	}
 	return nil, err
@@ -39,11 +40,11 @@ func (s *Snapshot) Event(p eventstore.Position) (*wire.Event, error) {
 
 // Naming visits, in order, the events up to a position that refer to any of the messages, once per message. An ID range
 // covers only messages of its event's channel, which the caller has to check.
-func (s *Snapshot) Naming(ids []eventstore.MessageID, high eventstore.Position, visit func(eventstore.MessageID, *wire.Event) (more bool)) error {
+func (s *Snapshot) Naming(ids []domain.MessageID, high domain.Position, visit func(domain.MessageID, *wire.Event) (more bool)) error {
 	if ids = slices.Compact(slices.Sorted(slices.Values(ids))); len(ids) == 0 {
 		return nil
 	}
-	q := Search{Low: eventstore.Position(ids[0]), High: high, May: func(k *index.Keys) bool { return index.HasAny(k.Named, ids...) }}
+	q := Search{Low: domain.Position(ids[0]), High: high, May: func(k *index.Keys) bool { return index.HasAny(k.Named, ids...) }}
 	return Each(s, q, func(e *wire.Event) (bool, error) {
 		for _, r := range e.Ranges {
 			i, _ := slices.BinarySearch(ids, r[0])
@@ -63,11 +64,11 @@ func (s *Snapshot) Naming(ids []eventstore.MessageID, high eventstore.Position, 
 }
 
 // Effects returns the first messages, up to a position, that were caused by any of the given messages.
-func (s *Snapshot) Effects(causes []eventstore.MessageID, high eventstore.Position, limit int) (effects []eventstore.MessageID, err error) {
+func (s *Snapshot) Effects(causes []domain.MessageID, high domain.Position, limit int) (effects []domain.MessageID, err error) {
 	if causes = slices.Sorted(slices.Values(causes)); len(causes) == 0 {
 		return nil, nil
 	}
-	wanted := func(id eventstore.MessageID) bool {
+	wanted := func(id domain.MessageID) bool {
 		_, found := slices.BinarySearch(causes, id)
 		return found
 	}
@@ -75,10 +76,10 @@ func (s *Snapshot) Effects(causes []eventstore.MessageID, high eventstore.Positi
 	for i, id := range causes {
 		terms[i] = index.CauseTerm(id)
 	}
-	q := Search{Low: eventstore.Position(causes[0]), High: high, May: func(k *index.Keys) bool { return index.HasAny(k.Causes, causes...) && k.MayHaveTerm(terms) }}
+	q := Search{Low: domain.Position(causes[0]), High: high, May: func(k *index.Keys) bool { return index.HasAny(k.Causes, causes...) && k.MayHaveTerm(terms) }}
 	err = Each(s, q, func(e *wire.Event) (bool, error) {
 		if slices.ContainsFunc(eventdata.CausesOf(e), wanted) {
-			effects = append(effects, eventstore.MessageID(e.Position))
+			effects = append(effects, domain.MessageID(e.Position))
 		}
 		return len(effects) < limit, nil
 	})
@@ -86,7 +87,7 @@ func (s *Snapshot) Effects(causes []eventstore.MessageID, high eventstore.Positi
 }
 
 // Arrivals visits the events from low to high that publish or copy messages to some channels, in order. nil stands for all channels.
-func (s *Snapshot) Arrivals(channels []string, low, high eventstore.Position, visit func(*wire.Event) (more bool, err error)) error {
+func (s *Snapshot) Arrivals(channels []string, low, high domain.Position, visit func(*wire.Event) (more bool, err error)) error {
 	return s.eachArrivalEvent(channels, nil, low, high, visit)
 }
 
@@ -94,8 +95,8 @@ func (s *Snapshot) Arrivals(channels []string, low, high eventstore.Position, vi
 // It reads roughly the given number of events (see Window), and returns the position where it started. Given a routing
 // key, it skips most events without that key.
 func (s *Snapshot) LastArrivals(
-	channels []string, key *string, low, high eventstore.Position, events int64, visit func(*wire.Event) (more bool, err error),
-) (eventstore.Position, error) {
+	channels []string, key *string, low, high domain.Position, events int64, visit func(*wire.Event) (more bool, err error),
+) (domain.Position, error) {
 	low, err := s.searchWindowStart(index.MayArrive(channels, key), low, high, events)
 	if err != nil {
 		return 0, err
@@ -103,7 +104,7 @@ func (s *Snapshot) LastArrivals(
 	return low, s.eachArrivalEvent(channels, key, low, high, visit)
 }
 
-func (s *Snapshot) eachArrivalEvent(channels []string, key *string, low, high eventstore.Position, visit func(*wire.Event) (more bool, err error)) error {
+func (s *Snapshot) eachArrivalEvent(channels []string, key *string, low, high domain.Position, visit func(*wire.Event) (more bool, err error)) error {
 	wanted := map[string]bool{}
 	for _, name := range channels {
 		wanted[name] = true
@@ -118,7 +119,7 @@ func (s *Snapshot) eachArrivalEvent(channels []string, key *string, low, high ev
 
 // FirstSince returns the position of the first event from low to high whose time is at or after at, or high+1 if there
 // is none.
-func (s *Snapshot) FirstSince(at time.Time, low, high eventstore.Position) (eventstore.Position, error) {
+func (s *Snapshot) FirstSince(at time.Time, low, high domain.Position) (domain.Position, error) {
 	first := max(low, high+1)
 	q := Search{Low: low, High: high, May: func(k *index.Keys) bool { return k.Latest >= at.UnixMicro() }}
 	err := s.eachBlock(q, func(f *indexedFile, x *index.Index, n int) (bool, error) {
@@ -139,11 +140,11 @@ func (s *Snapshot) FirstSince(at time.Time, low, high eventstore.Position) (even
 // Window returns the position from which a scan for the given channels' messages (see Arrivals) reads roughly the given
 // number of events before it reaches position high. It rounds to whole compressed chunks, which can only be read
 // forwards.
-func (s *Snapshot) Window(channels []string, low, high eventstore.Position, events int64) (eventstore.Position, error) {
+func (s *Snapshot) Window(channels []string, low, high domain.Position, events int64) (domain.Position, error) {
 	return s.searchWindowStart(index.MayArrive(channels, nil), low, high, events)
 }
 
-func (s *Snapshot) searchWindowStart(may func(*index.Keys) bool, low, high eventstore.Position, events int64) (eventstore.Position, error) {
+func (s *Snapshot) searchWindowStart(may func(*index.Keys) bool, low, high domain.Position, events int64) (domain.Position, error) {
 	for _, f := range slices.Backward(s.files[:min(s.fileIndexAt(high)+1, len(s.files))]) {
 		if f.To < low {
 			break
@@ -199,8 +200,8 @@ func (s *Snapshot) ChannelNames() (names []string, err error) {
 
 // Forgotten reports whether retention had dropped the history of a message when the archive was begun. The kept events of
 // other messages may still name it.
-func (s *Snapshot) Forgotten(id eventstore.MessageID) (bool, error) {
-	if eventstore.Position(id) >= s.First || len(s.files) == 0 || !s.files[0].Kept() {
+func (s *Snapshot) Forgotten(id domain.MessageID) (bool, error) {
+	if domain.Position(id) >= s.First || len(s.files) == 0 || !s.files[0].Kept() {
 		return false, nil
 	}
 	e, err := s.Event(s.files[0].Seal)
@@ -218,7 +219,7 @@ func (s *Snapshot) Forgotten(id eventstore.MessageID) (bool, error) {
 }
 
 // Missing returns the first and last positions of the archived log's gaps that overlap a range.
-func (s *Snapshot) Missing(low, high eventstore.Position) (gaps [][2]eventstore.Position) {
+func (s *Snapshot) Missing(low, high domain.Position) (gaps [][2]domain.Position) {
 	for _, f := range s.files {
 		for _, gap := range f.Missing {
 			if gap[0] <= high && gap[1] >= low {
@@ -231,7 +232,7 @@ func (s *Snapshot) Missing(low, high eventstore.Position) (gaps [][2]eventstore.
 
 // End returns the last position up to which the archive has whole transactions, and the time of the log there. The last
 // seal may have fallen between the events of a transaction, such as an ack and the publish that belongs to it.
-func (s *Snapshot) End() (eventstore.Position, time.Time, error) {
+func (s *Snapshot) End() (domain.Position, time.Time, error) {
 	if len(s.files) == 0 {
 		return s.Last, time.Time{}, nil
 	}
@@ -251,7 +252,7 @@ func (s *Snapshot) End() (eventstore.Position, time.Time, error) {
 	if err != nil || f.Transactions == "" {
 		return end - 1, at, err
 	}
-	var spans pgtype.Multirange[pgtype.Range[eventstore.Position]]
+	var spans pgtype.Multirange[pgtype.Range[domain.Position]]
 	if err := pgtype.NewMap().Scan(pgtype.Int8multirangeOID, pgtype.TextFormatCode, []byte(f.Transactions), &spans); err != nil {
 		return 0, at, s.recordFailure(err)
 	}
@@ -265,18 +266,18 @@ func (s *Snapshot) End() (eventstore.Position, time.Time, error) {
 
 // Channel is one incarnation of a channel name, from declaration to deletion, as far as the archive knows it.
 type Channel struct {
-	Kind     string              // "": unknown
-	Declared eventstore.Position // position of the channel's declaration; 0: unknown
-	Deleted  eventstore.Position // position of the channel's deletion; 0: it still exists at the end of the archive
-	Settings []*wire.Event       // its channel.declared and channel.altered events
+	Kind     string          // "": unknown
+	Declared domain.Position // position of the channel's declaration; 0: unknown
+	Deleted  domain.Position // position of the channel's deletion; 0: it still exists at the end of the archive
+	Settings []*wire.Event   // its channel.declared and channel.altered events
 
-	firstOffset *eventstore.Offset
+	firstOffset *domain.Offset
 	name        string
-	namedSince  eventstore.Position // earliest position at which the channel is known to have had the name
+	namedSince  domain.Position // earliest position at which the channel is known to have had the name
 }
 
 // Channel returns the channel that had a name at a position.
-func (s *Snapshot) Channel(name string, at eventstore.Position) (*Channel, error) {
+func (s *Snapshot) Channel(name string, at domain.Position) (*Channel, error) {
 	for _, c := range s.channels[name] {
 		if c.namedSince <= at && (c.Deleted == 0 || at <= c.Deleted) {
 			return c, nil
@@ -300,7 +301,7 @@ func (s *Snapshot) Channel(name string, at eventstore.Position) (*Channel, error
 	return c, err
 }
 
-func (s *Snapshot) findChannel(name string, at eventstore.Position) (*Channel, error) {
+func (s *Snapshot) findChannel(name string, at domain.Position) (*Channel, error) {
 	c := &Channel{name: name}
 	q := Search{High: at, backwards: true, May: func(k *index.Keys) bool { return index.HasAny(k.Settings, index.ChannelKey(name)) }}
 	err := Each(s, q, func(e *wire.Event) (bool, error) {
@@ -328,7 +329,7 @@ func (c *Channel) applyEvent(e *wire.Event) bool {
 	var data struct {
 		Kind string `json:"kind"`
 	}
-	switch kind := eventstore.Kind(e.Kind); {
+	switch kind := domain.Kind(e.Kind); {
 	case e.Channel != c.name:
 	case kind == eventstore.ChannelDeleted, kind == eventstore.ChannelDeclared && e.Position != c.Declared:
 		c.Deleted = e.Position
@@ -341,15 +342,15 @@ func (c *Channel) applyEvent(e *wire.Event) bool {
 
 // fillFromCatalogSnapshot fills in the details of a channel that was declared before the archive begins. It reads them from the
 // catalog snapshot that retention writes to the log.
-func (s *Snapshot) fillFromCatalogSnapshot(c *Channel, at eventstore.Position) error {
-	var asOf eventstore.Position
+func (s *Snapshot) fillFromCatalogSnapshot(c *Channel, at domain.Position) error {
+	var asOf domain.Position
 	return Each(s, Search{High: s.Last, May: func(k *index.Keys) bool { return index.HasAny(k.Settings, index.ChannelKey("")) }}, func(e *wire.Event) (bool, error) {
 		var data struct {
-			AsOf  eventstore.Position `json:"as_of"`
-			Table string              `json:"table"`
+			AsOf  domain.Position `json:"as_of"`
+			Table string          `json:"table"`
 			Rows  []struct {
 				Name, Kind string
-				Epoch      eventstore.Position
+				Epoch      domain.Position
 			} `json:"rows"`
 		}
 		if e.Kind != string(eventstore.CatalogSnapshot) || json.Unmarshal(e.Data, &data) != nil || data.Table != "channels" {
@@ -371,7 +372,7 @@ func (s *Snapshot) fillFromCatalogSnapshot(c *Channel, at eventstore.Position) e
 
 // Begin returns the position from which the archive has a channel's messages. That is First, except for a stream with
 // older messages, which retention had kept when the archive was begun.
-func (s *Snapshot) Begin(c *Channel) (eventstore.Position, error) {
+func (s *Snapshot) Begin(c *Channel) (domain.Position, error) {
 	begin := s.First
 	if c.Kind != spec.Stream || c.namedSince >= begin {
 		return begin, nil
@@ -384,12 +385,12 @@ func (s *Snapshot) Begin(c *Channel) (eventstore.Position, error) {
 }
 
 // FirstOffset returns the first offset that a stream keeps at the end of the archive.
-func (s *Snapshot) FirstOffset(c *Channel) (eventstore.Offset, error) {
+func (s *Snapshot) FirstOffset(c *Channel) (domain.Offset, error) {
 	if c.firstOffset != nil {
 		return *c.firstOffset, nil
 	}
 	var data struct {
-		First eventstore.Offset `json:"firstOffset"`
+		First domain.Offset `json:"firstOffset"`
 	}
 	q := Search{Low: c.Declared, High: s.Last, backwards: true, May: func(k *index.Keys) bool { return index.HasAny(k.Trims, index.ChannelKey(c.name)) }}
 	if c.Deleted > 0 {

@@ -10,11 +10,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"leat/eventstore"
 	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/wire"
 )
@@ -141,7 +141,7 @@ func (r *Reader) acquireReadSlot(ctx context.Context, stalled <-chan struct{}) e
 	defer cancel()
 	err := r.readSlots.acquire(waiting, stalled)
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		busy := eventstore.NewError(eventstore.Overloaded, "Too many requests are reading the archive; try again soon.")
+		busy := domain.NewError(domain.Overloaded, "Too many requests are reading the archive; try again soon.")
 		busy.RetryAfter = time.Second
 		return busy
 	}
@@ -168,7 +168,7 @@ func unreadableArchiveError(ctx context.Context, err error) error {
 	if damage := new(layout.DamageList); damage.Absorb(ctx, err) == nil {
 		return damage.Err()
 	}
-	return eventstore.NewError(eventstore.Internal, "The archive cannot be read: %v.", err)
+	return domain.NewError(domain.Internal, "The archive cannot be read: %v.", err)
 }
 
 func (r *Reader) snapshot(ctx context.Context, stale bool) (*Snapshot, error) {

@@ -3,15 +3,15 @@ package lookup
 import (
 	"time"
 
-	"leat/eventstore"
 	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
 // Scan visits the events from low to high, in either order. It skips the files and blocks that have no event of the period,
 // the kinds or the routing key, where zero values select all. The caller still has to check each event.
 func (s *Snapshot) Scan(
-	low, high eventstore.Position, backwards bool, since, until time.Time, kinds []eventstore.Kind, key string, visit func(*wire.Event) (more bool, err error),
+	low, high domain.Position, backwards bool, since, until time.Time, kinds []domain.Kind, key string, visit func(*wire.Event) (more bool, err error),
 ) error {
 	return Each(s, Search{Low: low, High: high, backwards: backwards, May: index.MayMatch(since, until, kinds, key)}, visit)
 }

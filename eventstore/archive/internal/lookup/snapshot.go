@@ -16,14 +16,15 @@ import (
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/wire"
 )
 
 // Snapshot is a consistent view of an archive, for one query. Callers must not modify the events that it returns.
 type Snapshot struct {
-	First, Last eventstore.Position // the range that is archived completely; retention may have kept some earlier events
-	Erased      eventstore.Position // the erasures of the log up to here are applied
+	First, Last domain.Position // the range that is archived completely; retention may have kept some earlier events
+	Erased      domain.Position // the erasures of the log up to here are applied
 
 	ctx                 context.Context //nolint:containedctx // like a transaction, it belongs to one call
 	dir                 countingStore
@@ -32,7 +33,7 @@ type Snapshot struct {
 	lastReadErr         error              // the most recent read error
 	skippedDamagedFiles *layout.DamageList // nil: a damaged file is an error; see SkipDamaged
 
-	pendingErasureIDs []eventstore.MessageID // messages of an unfinished erasure; see Manifest.Erasing
+	pendingErasureIDs []domain.MessageID // messages of an unfinished erasure; see Manifest.Erasing
 
 	cursor   cursor
 	channels map[string][]*Channel
@@ -54,7 +55,7 @@ type cursor struct {
 
 // Search describes a scan of archived events: its range of positions, its direction, and a filter on index summaries.
 type Search struct {
-	Low, High eventstore.Position
+	Low, High domain.Position
 	backwards bool
 	May       func(*index.Keys) bool // whether a file or a block may have a wanted event
 }
@@ -107,8 +108,8 @@ func inOrder[T any](list []T, backwards bool) func(func(int, T) bool) {
 }
 
 // fileIndexAt returns the number of the first file that does not end before a position.
-func (s *Snapshot) fileIndexAt(p eventstore.Position) int {
-	i, _ := slices.BinarySearchFunc(s.files, p, func(f *indexedFile, p eventstore.Position) int { return cmp.Compare(f.To, p) })
+func (s *Snapshot) fileIndexAt(p domain.Position) int {
+	i, _ := slices.BinarySearchFunc(s.files, p, func(f *indexedFile, p domain.Position) int { return cmp.Compare(f.To, p) })
 	return i
 }
 
@@ -246,10 +247,10 @@ func (s *Snapshot) readChunk(f *indexedFile, x *index.Index, n int) (codec.Piece
 }
 
 // Unapplied returns the messages whose erasure the archive records, although an interrupted run has not rewritten their files.
-func Unapplied(s *Snapshot) (map[eventstore.MessageID]bool, error) {
+func Unapplied(s *Snapshot) (map[domain.MessageID]bool, error) {
 	defer func(list *layout.DamageList) { s.skippedDamagedFiles = list }(s.skippedDamagedFiles)
 	s.skippedDamagedFiles = nil // a skipped erasure would expose its messages
-	erased := map[eventstore.MessageID]bool{}
+	erased := map[domain.MessageID]bool{}
 	for _, id := range s.pendingErasureIDs {
 		erased[id] = true
 	}
@@ -265,14 +266,14 @@ func Unapplied(s *Snapshot) (map[eventstore.MessageID]bool, error) {
 }
 
 // Keep keeps the file that contains a position in the cache, because the erasure will need it again.
-func Keep(s *Snapshot, p eventstore.Position) {
+func Keep(s *Snapshot, p domain.Position) {
 	if cache, ok := s.dir.Store.(storage.Cache); ok {
 		cache.Keep(s.files[s.fileIndexAt(p)].Name)
 	}
 }
 
 // VerifyFiles checks the files that contain the given sorted positions, and returns the numbers of the intact ones.
-func VerifyFiles(s *Snapshot, positions []eventstore.Position) (intact []int, err error) {
+func VerifyFiles(s *Snapshot, positions []domain.Position) (intact []int, err error) {
 	for i, f := range s.files {
 		if n, _ := slices.BinarySearch(positions, f.From); n == len(positions) || positions[n] > f.To {
 			continue
@@ -292,7 +293,7 @@ func VerifyFiles(s *Snapshot, positions []eventstore.Position) (intact []int, er
 }
 
 // Interrupted returns the messages of an unfinished erasure in a closed archive.
-func Interrupted(s *Snapshot) []eventstore.MessageID { return s.pendingErasureIDs }
+func Interrupted(s *Snapshot) []domain.MessageID { return s.pendingErasureIDs }
 
 // AddBlocks adds the blocks that may match a search to a set, without reading them.
 func AddBlocks(s *Snapshot, q Search, set map[Fragment]bool) error {

@@ -4,12 +4,12 @@ import (
 	"context"
 	"sync"
 
-	"leat/eventstore"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 )
 
 func stalledError() error {
-	return eventstore.NewError(eventstore.Internal, "The archive cannot be read: its bucket has sent nothing for %v.", storage.StallTimeout)
+	return domain.NewError(domain.Internal, "The archive cannot be read: its bucket has sent nothing for %v.", storage.StallTimeout)
 }
 
 // stalls tracks the stalled reads of a Reader, so that optional lookups do not queue behind them.

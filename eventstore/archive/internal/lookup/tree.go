@@ -8,6 +8,7 @@ import (
 	"leat/eventstore/archive/internal/eventdata"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/wire"
 )
@@ -18,7 +19,7 @@ type archivedLogAdapter struct{ *Snapshot }
 // ArchivedLog returns a snapshot in the form that proofs read.
 func ArchivedLog(s *Snapshot) eventstore.ArchivedLog { return archivedLogAdapter{s} }
 
-func (s archivedLogAdapter) End() eventstore.Position { return s.Last }
+func (s archivedLogAdapter) End() domain.Position { return s.Last }
 
 // segments returns the Merkle tree segments of the nth file. A file of an earlier release has none.
 func (s archivedLogAdapter) segments(n int) (tree.Segments, error) {
@@ -55,7 +56,7 @@ func (s archivedLogAdapter) segments(n int) (tree.Segments, error) {
 	return s.trees[n], nil
 }
 
-func (s archivedLogAdapter) SegmentAt(p eventstore.Position) (*tree.Segment, error) {
+func (s archivedLogAdapter) SegmentAt(p domain.Position) (*tree.Segment, error) {
 	n := s.fileIndexAt(p)
 	if n == len(s.files) {
 		return nil, nil
@@ -109,7 +110,7 @@ func (s archivedLogAdapter) SegmentOfLeaf(index int64) (*tree.Segment, error) {
 	return nil, nil
 }
 
-func (s archivedLogAdapter) Declaration(channel string, at eventstore.Position) (eventstore.Position, error) {
+func (s archivedLogAdapter) Declaration(channel string, at domain.Position) (domain.Position, error) {
 	c, err := s.Channel(channel, at)
 	if err != nil || c.Deleted > 0 && c.Deleted < at {
 		return 0, err
@@ -117,7 +118,7 @@ func (s archivedLogAdapter) Declaration(channel string, at eventstore.Position) 
 	return c.Declared, nil
 }
 
-func (s archivedLogAdapter) Record(r *tree.Rewrite) (record eventstore.Position, err error) {
+func (s archivedLogAdapter) Record(r *tree.Rewrite) (record domain.Position, err error) {
 	err = Each(s.Snapshot, Search{Low: r.Position, High: s.Last, May: func(k *index.Keys) bool { return index.HasAny(k.Named, r.Position) }}, func(e *wire.Event) (bool, error) {
 		if slices.ContainsFunc(eventdata.RecordedRewrites(e), func(x tree.Rewrite) bool { return x.Position == r.Position && x.Field == r.Field && x.Now == r.Now }) {
 			record = e.Position
@@ -129,7 +130,7 @@ func (s archivedLogAdapter) Record(r *tree.Rewrite) (record eventstore.Position,
 
 // SegmentsAt returns the Merkle tree segments of the file that has a position. An erasure goes through any number of files
 // in order, so the snapshot forgets the trees of all others.
-func SegmentsAt(s *Snapshot, p eventstore.Position) (tree.Segments, error) {
+func SegmentsAt(s *Snapshot, p domain.Position) (tree.Segments, error) {
 	n := s.fileIndexAt(p)
 	maps.DeleteFunc(s.trees, func(file int, _ tree.Segments) bool { return file != n })
 	return archivedLogAdapter{s}.segments(n)

@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const positionAtTimeSQL = `-- archive.positionAtTime
@@ -187,7 +187,7 @@ func (r *Restore) recordBaseState(ctx context.Context, tx pgx.Tx) error {
 		return nil
 	}
 	first := r.manifest.Files[0]
-	var dropped eventstore.Position
+	var dropped domain.Position
 	switch err := tx.QueryRow(ctx, recordLogBeginSQL, from, first.Kept(), first.Seal).Scan(&dropped); {
 	case errors.Is(err, pgx.ErrNoRows):
 		return errors.New("the archive lacks its first files, or the log.dropped event that describes the state before them")
@@ -211,15 +211,15 @@ func (r *Restore) recordBaseState(ctx context.Context, tx pgx.Tx) error {
 }
 
 // inferredChannelArgs returns the parameters of inferredChannelsSQL, for a snapshot of the catalog before a position.
-func (r *Restore) inferredChannelArgs(before eventstore.Position) []any {
-	guessed := map[eventstore.ChannelID]bool{}
+func (r *Restore) inferredChannelArgs(before domain.Position) []any {
+	guessed := map[domain.ChannelID]bool{}
 	for _, g := range r.guessedChannels {
 		guessed[g.ID] = true
 	}
 	var (
 		names  []string
-		ids    []eventstore.ChannelID
-		firsts []eventstore.Position
+		ids    []domain.ChannelID
+		firsts []domain.Position
 	)
 	for _, c := range slices.Concat(r.survey.Channels, r.treeFileChannels) {
 		if id := c.ID; c.Declared == 0 && (len(r.gaps) == 0 || c.First <= r.result.To) {
@@ -247,7 +247,7 @@ from leat_core.spend_undone($1)`
 
 // reserveUndoneVersions prevents the reuse of key versions that were assigned after the restore point. It appends events to
 // record that, and returns the last position before them.
-func (r *Restore) reserveUndoneVersions(ctx context.Context, tx pgx.Tx) (loaded eventstore.Position, err error) {
+func (r *Restore) reserveUndoneVersions(ctx context.Context, tx pgx.Tx) (loaded domain.Position, err error) {
 	key := r.config.PseudonymKey
 	pseudonyms := false
 	batch := &pgx.Batch{}

@@ -14,6 +14,7 @@ import (
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/logrows"
 	"leat/eventstore/archive/internal/verify"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -38,7 +39,7 @@ func (r *Restore) checkFiles(ctx context.Context) error {
 		case n >= 0 && r.gaps[n][1] == f.From-1:
 			r.gaps[n][1] = f.To
 		default:
-			r.gaps = append(r.gaps, [2]eventstore.Position{f.From, f.To})
+			r.gaps = append(r.gaps, [2]domain.Position{f.From, f.To})
 		}
 		done += f.Events
 		r.config.Progress("checking files", done, r.eventCount)
@@ -55,16 +56,16 @@ func (r *Restore) checkFiles(ctx context.Context) error {
 func (r *Restore) findGaps(ctx context.Context, v *verify.Verifier) {
 	for _, gap := range v.Missing {
 		if gap[1] >= r.result.From {
-			r.gaps = append(r.gaps, [2]eventstore.Position{max(gap[0], r.result.From), gap[1]})
+			r.gaps = append(r.gaps, [2]domain.Position{max(gap[0], r.result.From), gap[1]})
 		}
 	}
 	// Without the log.dropped event that describes its beginning, the log has to begin at position 1.
 	if r.damagedFiles.Err() != nil && v.CheckBegin(ctx) != nil {
 		r.result.From = 1
-		r.gaps = slices.DeleteFunc(r.gaps, func(gap [2]eventstore.Position) bool { return gap[1] < r.survey.First })
-		r.gaps = append(r.gaps, [2]eventstore.Position{1, r.survey.First - 1})
+		r.gaps = slices.DeleteFunc(r.gaps, func(gap [2]domain.Position) bool { return gap[1] < r.survey.First })
+		r.gaps = append(r.gaps, [2]domain.Position{1, r.survey.First - 1})
 	}
-	slices.SortFunc(r.gaps, func(a, b [2]eventstore.Position) int { return cmp.Compare(a[0], b[0]) })
+	slices.SortFunc(r.gaps, func(a, b [2]domain.Position) int { return cmp.Compare(a[0], b[0]) })
 }
 
 // archiveFingerprint tells the restores of different files apart, so that a run does not resume another's work.
@@ -74,13 +75,13 @@ func (r *Restore) archiveFingerprint() string {
 
 // channelResolverFor returns a function that finds the channel of a file's events. A name may have passed to another channel
 // in a gap, which only the tree file shows.
-func (r *Restore) channelResolverFor(f *layout.File) (func(*wire.Event) eventstore.ChannelID, error) {
-	surveyed := func(e *wire.Event) eventstore.ChannelID { return eventdata.OrZero(r.survey.ChannelOf(e)).ID }
+func (r *Restore) channelResolverFor(f *layout.File) (func(*wire.Event) domain.ChannelID, error) {
+	surveyed := func(e *wire.Event) domain.ChannelID { return eventdata.OrZero(r.survey.ChannelOf(e)).ID }
 	if len(r.gaps) == 0 {
 		return surveyed, nil
 	}
 	_, open, err := f.OpenTree(r.dir)
-	return func(e *wire.Event) eventstore.ChannelID {
+	return func(e *wire.Event) domain.ChannelID {
 		return cmp.Or(logrows.ChannelID(open.At(e.Position), e.Channel), surveyed(e))
 	}, err
 }
@@ -189,8 +190,8 @@ func (r *Restore) prepareGaps(ctx context.Context, tx pgx.Tx) error {
 }
 
 // gapsBeforeRestorePoint returns the gaps that begin before the restore point.
-func (r *Restore) gapsBeforeRestorePoint() [][2]eventstore.Position {
-	return slices.DeleteFunc(slices.Clone(r.gaps), func(gap [2]eventstore.Position) bool { return gap[0] > r.result.To })
+func (r *Restore) gapsBeforeRestorePoint() [][2]domain.Position {
+	return slices.DeleteFunc(slices.Clone(r.gaps), func(gap [2]domain.Position) bool { return gap[0] > r.result.To })
 }
 
 // purgeOrphansSQL removes the copies whose payloads were in a gap from their queues, which could never deliver them.

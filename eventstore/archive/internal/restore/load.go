@@ -13,6 +13,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/eventdata"
 	"leat/eventstore/archive/internal/logrows"
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 	"leat/eventstore/wire"
 )
@@ -90,7 +91,7 @@ func (r *Restore) createPartitions(ctx context.Context, tx pgx.Tx) error {
 	if end > 0 {
 		batch.Queue(addPartitionSQL, 0, end)
 	}
-	ends := []eventstore.Position{end}
+	ends := []domain.Position{end}
 	for _, f := range files {
 		// Partitions get larger as their number grows, as in leat_core.partition_size. Otherwise this transaction would
 		// create so many that it runs out of locks.
@@ -129,7 +130,7 @@ type copyBatch struct {
 
 // load copies the events that the log lacks. Decoding and writing overlap.
 func (r *Restore) load(ctx context.Context) error {
-	var loaded eventstore.Position
+	var loaded domain.Position
 	err := r.runLockedStep(ctx, func(ctx context.Context, tx pgx.Tx) error {
 		return tx.QueryRow(ctx, lastLoadedPositionSQL, r.manifest.Last()).Scan(&loaded)
 	})
@@ -158,7 +159,7 @@ func (r *Restore) load(ctx context.Context) error {
 	return group.Wait()
 }
 
-func (r *Restore) encodeCopyBatches(ctx context.Context, loaded eventstore.Position, chunks chan<- copyBatch) error {
+func (r *Restore) encodeCopyBatches(ctx context.Context, loaded domain.Position, chunks chan<- copyBatch) error {
 	rows := logrows.Rows{Data: []byte(logrows.CopyHeader)}
 	done := int64(0)
 	flush := func() error {
@@ -212,7 +213,7 @@ insert into leat.log_origin (origin, restored) values ($1, -1)`
 // without them.
 func (r *Restore) loadTree(ctx context.Context, tx pgx.Tx) error {
 	origin := ""
-	named := map[eventstore.ChannelID]bool{}
+	named := map[domain.ChannelID]bool{}
 	for i := range r.readableFiles {
 		t, _, err := r.readableFiles[i].OpenTree(r.dir)
 		if err != nil {
@@ -251,7 +252,7 @@ const dropSegmentsSQL = `-- archive.dropSegments
 delete from leat.tree_segments s where s.last_position >= $1 and s.last_position >= $2`
 
 // dropSegments removes the Merkle tree segments of the sealed ranges that end at or after a position.
-func (r *Restore) dropSegments(ctx context.Context, tx pgx.Tx, from eventstore.Position) error {
+func (r *Restore) dropSegments(ctx context.Context, tx pgx.Tx, from domain.Position) error {
 	_, err := tx.Exec(ctx, dropSegmentsSQL, from, r.result.From)
 	return err
 }

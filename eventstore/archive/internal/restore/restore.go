@@ -15,6 +15,7 @@ import (
 	"leat/eventstore/archive/internal/logrows"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/verify"
+	"leat/eventstore/domain"
 )
 
 // Config says what to restore.
@@ -22,7 +23,7 @@ type Config struct {
 	Dir string // a directory, or s3://bucket/prefix
 	// Until is the last position to restore, and UntilTime the last moment. The restore ends
 	// earlier if that would divide a command. Default: the whole archive.
-	Until     eventstore.Position
+	Until     domain.Position
 	UntilTime time.Time
 	// Reseal accepts events that do not match their seals (digests in the log's hash chain). The seals from the first
 	// mismatch on are dropped.
@@ -39,13 +40,13 @@ type Config struct {
 
 // Restored describes a finished restore.
 type Restored struct {
-	From  eventstore.Position `json:"from"`
-	To    eventstore.Position `json:"to"`
-	At    time.Time           `json:"at"`    // time of the last restored event
-	Epoch eventstore.Position `json:"epoch"` // the new epoch of all streams
-	Notes []string            `json:"notes"` // what is missing, or has to be set again
+	From  domain.Position `json:"from"`
+	To    domain.Position `json:"to"`
+	At    time.Time       `json:"at"`    // time of the last restored event
+	Epoch domain.Position `json:"epoch"` // the new epoch of all streams
+	Notes []string        `json:"notes"` // what is missing, or has to be set again
 	// The first and last positions of the ranges that the log lacks, because their files were damaged.
-	Missing [][2]eventstore.Position `json:"missing,omitempty"`
+	Missing [][2]domain.Position `json:"missing,omitempty"`
 }
 
 // Restore fills the log of an empty database from an archive.
@@ -56,15 +57,15 @@ type Restore struct {
 	eventCount        int64
 	survey            *logrows.Survey
 	guessedChannels   []eventstore.GuessedChannel
-	tailSeals         []eventstore.Seal       // seals whose log.sealed events come after the archive's end
-	overriddenFaults  []eventstore.ChainFault // faults that Verify found, and that Reseal overrides
+	tailSeals         []domain.Seal       // seals whose log.sealed events come after the archive's end
+	overriddenFaults  []domain.ChainFault // faults that Verify found, and that Reseal overrides
 	verifyResult      verify.Verified
 	endsBeforeErasure bool // see verify.UnrecordedError
 
 	damagedFiles     *layout.DamageList
-	readableFiles    []layout.File            // the files to load; those with a damaged tree file are marked as having none
-	gaps             [][2]eventstore.Position // the ranges without events, with both ends
-	treeFileChannels []*logrows.Channel       // the channels that the tree files name
+	readableFiles    []layout.File        // the files to load; those with a damaged tree file are marked as having none
+	gaps             [][2]domain.Position // the ranges without events, with both ends
+	treeFileChannels []*logrows.Channel   // the channels that the tree files name
 
 	pool   *pgxpool.Pool
 	result Restored

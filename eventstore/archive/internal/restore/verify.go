@@ -12,6 +12,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/verify"
+	"leat/eventstore/domain"
 )
 
 // A message that was erased after it left the log cannot be verified, because its digests were not kept.
@@ -43,7 +44,7 @@ func (r *Restore) verifyFiles(ctx context.Context) error {
 		r.verifyResult = v.Result
 		return ctx.Err()
 	case r.config.Reseal:
-		r.overriddenFaults = []eventstore.ChainFault{{From: v.Doubt, To: r.manifest.Last(), Detail: err.Error()}}
+		r.overriddenFaults = []domain.ChainFault{{From: v.Doubt, To: r.manifest.Last(), Detail: err.Error()}}
 		return nil
 	case r.endsBeforeErasure:
 		return err
@@ -72,7 +73,7 @@ func (r *Restore) verifyLoadedEvents(ctx context.Context, tx pgx.Tx) error {
 	}
 	faults, err := r.findChainFaults(ctx, tx)
 	if first := r.manifest.Files[0]; err == nil && first.Kept() {
-		var earlier []eventstore.ChainFault
+		var earlier []domain.ChainFault
 		earlier, err = eventstore.ImportKeptTx(ctx, tx, first.Seal)
 		faults = slices.Concat(earlier, faults)
 	}
@@ -117,12 +118,12 @@ func (r *Restore) verifyLoadedEvents(ctx context.Context, tx pgx.Tx) error {
 
 // findChainFaults verifies the restored log's hash chain, and returns the mismatches. It computes digests in the storage format
 // of the release that started the archive. If the events do not reveal that format, it tries both.
-func (r *Restore) findChainFaults(ctx context.Context, tx pgx.Tx) ([]eventstore.ChainFault, error) {
+func (r *Restore) findChainFaults(ctx context.Context, tx pgx.Tx) ([]domain.ChainFault, error) {
 	begin, end := r.result.From-1, r.manifest.End()
 	current := eventstore.ImportedLog{
-		Begin: eventstore.ChainPoint{To: begin, Digest: r.manifest.Files[0].Previous}, End: end, Guessed: r.guessedChannels,
+		Begin: domain.ChainPoint{To: begin, Digest: r.manifest.Files[0].Previous}, End: end, Guessed: r.guessedChannels,
 		SealEnds: r.manifest.Files[len(r.manifest.Files)-1].SealEnds, Seals: r.tailSeals,
-		Progress: func(to eventstore.Position) { r.config.Progress("verifying", int64(to-begin), int64(end.To-begin)) },
+		Progress: func(to domain.Position) { r.config.Progress("verifying", int64(to-begin), int64(end.To-begin)) },
 	}
 	format1 := current
 	format1.Format1End = cmp.Or(r.survey.Current, end.Seal)
@@ -181,7 +182,7 @@ from (
 // applyErasures applies the erasures that an interrupted leat archive run did not apply to the files.
 func (r *Restore) applyErasures(ctx context.Context, tx pgx.Tx) error {
 	rows, _ := tx.Query(ctx, unappliedErasuresSQL, r.manifest.Erased)
-	positions, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.Position])
+	positions, err := pgx.CollectRows(rows, pgx.RowTo[domain.Position])
 	if err != nil || len(positions) == 0 {
 		return err
 	}

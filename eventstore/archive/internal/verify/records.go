@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/wire"
 )
@@ -15,30 +16,30 @@ import (
 type bookkeepingEvents struct {
 	chain             eventstore.OfflineChain
 	erasures          tree.Erasures
-	rewrites          map[tree.Rewrite]bool                          // rewrites recorded in log.resealed events
-	rangesByChecksum  map[eventstore.Digest]eventstore.ArchivedRange // data of the log.archived events, by file checksum
-	rewrittenFileEnds map[eventstore.Position]bool                   // end positions of the archived files that were rewritten
-	drops             map[eventstore.Position]logDroppedData
-	droppedTo         eventstore.Position      // the end of what retention has dropped
-	lastRestore       eventstore.Position      // the last log.restored event
-	Missing           [][2]eventstore.Position // what restores have gone on without
+	rewrites          map[tree.Rewrite]bool                      // rewrites recorded in log.resealed events
+	rangesByChecksum  map[domain.Digest]eventstore.ArchivedRange // data of the log.archived events, by file checksum
+	rewrittenFileEnds map[domain.Position]bool                   // end positions of the archived files that were rewritten
+	drops             map[domain.Position]logDroppedData
+	droppedTo         domain.Position      // the end of what retention has dropped
+	lastRestore       domain.Position      // the last log.restored event
+	Missing           [][2]domain.Position // what restores have gone on without
 }
 
 // logDroppedData is the data of a log.dropped event.
 type logDroppedData struct {
-	To   eventstore.Position `json:"to"`
-	Kept []eventstore.Block  `json:"kept"`
+	To   domain.Position `json:"to"`
+	Kept []domain.Block  `json:"kept"`
 }
 
 func newRecords() bookkeepingEvents {
 	return bookkeepingEvents{
-		rewrites: map[tree.Rewrite]bool{}, rangesByChecksum: map[eventstore.Digest]eventstore.ArchivedRange{},
-		rewrittenFileEnds: map[eventstore.Position]bool{}, drops: map[eventstore.Position]logDroppedData{},
+		rewrites: map[tree.Rewrite]bool{}, rangesByChecksum: map[domain.Digest]eventstore.ArchivedRange{},
+		rewrittenFileEnds: map[domain.Position]bool{}, drops: map[domain.Position]logDroppedData{},
 	}
 }
 
 func (r *bookkeepingEvents) addEvent(e *wire.Event) (err error) {
-	switch eventstore.Kind(e.Kind) {
+	switch domain.Kind(e.Kind) {
 	case eventstore.LogArchived:
 		var file eventstore.ArchivedRange
 		err = json.Unmarshal(e.Data, &file)
@@ -59,7 +60,7 @@ func (r *bookkeepingEvents) addEvent(e *wire.Event) (err error) {
 		}
 	case eventstore.LogRestored:
 		var data struct {
-			Missing [][2]eventstore.Position `json:"missing"`
+			Missing [][2]domain.Position `json:"missing"`
 		}
 		err = json.Unmarshal(e.Data, &data)
 		r.lastRestore = e.Position
@@ -138,11 +139,11 @@ func (v *Verifier) checkRewrittenFields(context.Context) error {
 // are copied from a log that is already erased, so an archive that is behind looks like this. But so does one in which somebody
 // has blanked them.
 type UnrecordedError struct {
-	first    error               // about the first such field
-	position eventstore.Position // of its event
+	first    error           // about the first such field
+	position domain.Position // of its event
 	fields   int
-	end      eventstore.Position // of the archive
-	erasure  eventstore.Position // the last message.erased event that such a field names, or 0
+	end      domain.Position // of the archive
+	erasure  domain.Position // the last message.erased event that such a field names, or 0
 }
 
 func (e *UnrecordedError) Error() string {

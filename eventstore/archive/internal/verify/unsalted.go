@@ -8,6 +8,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/eventdata"
 	"leat/eventstore/archive/internal/logrows"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -16,7 +17,7 @@ import (
 // retention preserved from dropped ranges.
 func (v *Verifier) checkChain(ctx context.Context) error {
 	m := &v.manifest
-	seals, broken, err := v.chain.Link(eventstore.ChainPoint{To: v.Result.From - 1, Digest: m.Files[0].Previous}, m.End())
+	seals, broken, err := v.chain.Link(domain.ChainPoint{To: v.Result.From - 1, Digest: m.Files[0].Previous}, m.End())
 	if err != nil {
 		return v.fileChangedError(v.fileIndexOf(broken), "%w", err)
 	}
@@ -53,7 +54,7 @@ type unsaltedCheck struct {
 	*Verifier
 	survey          *logrows.Survey
 	guessedChannels []eventstore.GuessedChannel
-	pendingSeals    []eventstore.Seal // seals still to check
+	pendingSeals    []domain.Seal // seals still to check
 
 	rows            [][][]byte // rows of the current seal
 	rangeHasErasure bool       // an event in the sealed range being checked was erased
@@ -98,7 +99,7 @@ func (c *unsaltedCheck) addRow(i int, e *wire.Event) error {
 
 // checkSealsUpTo verifies the digests of the sealed ranges that end at or before a position. Some erasures did not keep the
 // digests of the erased content. A range that they affect is accepted if the log has recorded the file's checksum.
-func (c *unsaltedCheck) checkSealsUpTo(i int, to eventstore.Position) error {
+func (c *unsaltedCheck) checkSealsUpTo(i int, to domain.Position) error {
 	f := &c.manifest.Files[i]
 	for ; len(c.pendingSeals) > 0 && c.pendingSeals[0].To <= to; c.pendingSeals, c.rows, c.rangeHasErasure = c.pendingSeals[1:], nil, false {
 		seal := c.pendingSeals[0]
@@ -135,7 +136,7 @@ func (c *unsaltedCheck) checkRetainedEvents(ctx context.Context) error {
 	if !c.manifest.Files[0].Kept() {
 		return nil
 	}
-	k := retainedEventsCheck{unsaltedCheck: c, pendingBlocks: c.drops[c.manifest.Files[0].Seal].Kept, leaves: map[eventstore.Position]eventstore.Digest{}}
+	k := retainedEventsCheck{unsaltedCheck: c, pendingBlocks: c.drops[c.manifest.Files[0].Seal].Kept, leaves: map[domain.Position]domain.Digest{}}
 	for i := 0; i < len(c.manifest.Files) && c.manifest.Files[i].Kept(); i++ {
 		if err := k.checkFile(ctx, i); err != nil {
 			return err
@@ -146,8 +147,8 @@ func (c *unsaltedCheck) checkRetainedEvents(ctx context.Context) error {
 
 type retainedEventsCheck struct {
 	*unsaltedCheck
-	pendingBlocks []eventstore.Block // digests of ranges of retained events, from log.dropped, still to check
-	leaves        map[eventstore.Position]eventstore.Digest
+	pendingBlocks []domain.Block // digests of ranges of retained events, from log.dropped, still to check
+	leaves        map[domain.Position]domain.Digest
 }
 
 func (k *retainedEventsCheck) checkFile(ctx context.Context, i int) error {
@@ -165,7 +166,7 @@ func (k *retainedEventsCheck) checkFile(ctx context.Context, i int) error {
 		}
 		if s := open.At(e.Position); s != nil {
 			leaf, _ := s.Hash(e) // cannot fail: this event has already been verified
-			k.leaves[e.Position] = eventstore.Digest(leaf)
+			k.leaves[e.Position] = domain.Digest(leaf)
 		} else {
 			k.rangeHasErasure = k.rangeHasErasure || eventdata.IsErased(e)
 		}
@@ -175,7 +176,7 @@ func (k *retainedEventsCheck) checkFile(ctx context.Context, i int) error {
 
 // checkBlocksUpTo checks the digests of the event blocks that end at or before a position. If an erasure left no digest to
 // check, the file checksum in the log has to suffice.
-func (k *retainedEventsCheck) checkBlocksUpTo(to eventstore.Position) error {
+func (k *retainedEventsCheck) checkBlocksUpTo(to domain.Position) error {
 	for ; len(k.pendingBlocks) > 0 && k.pendingBlocks[0].To <= to; k.pendingBlocks, k.rows, k.rangeHasErasure = k.pendingBlocks[1:], nil, false {
 		block := k.pendingBlocks[0]
 		i := k.fileIndexOf(k.pendingBlocks[0].To)

@@ -20,6 +20,7 @@ import (
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/wire"
@@ -37,8 +38,8 @@ type Config struct {
 type Verified struct {
 	Files      int                  `json:"files"`
 	Events     int64                `json:"events"`
-	From       eventstore.Position  `json:"from"` // start of the complete history; retention had dropped earlier events
-	To         eventstore.Position  `json:"to"`
+	From       domain.Position      `json:"from"` // start of the complete history; retention had dropped earlier events
+	To         domain.Position      `json:"to"`
 	Erased     int                  `json:"erasedEvents"`         // number of events with fields that an erasure rewrote
 	Checkpoint *evidence.Checkpoint `json:"checkpoint,omitempty"` // the checkpoint at the end of the archive
 	Unproven   []string             `json:"unproven,omitempty"`   // files in which an earlier release has erased without leaving a digest
@@ -50,7 +51,7 @@ type Verified struct {
 	// Files whose index is missing or damaged. That loses nothing, but makes lookups read the whole file.
 	Unindexed []string `json:"unindexed,omitempty"`
 	// The first and last positions of the ranges that a restore of this log had to go on without.
-	Missing [][2]eventstore.Position `json:"missing,omitempty"`
+	Missing [][2]domain.Position `json:"missing,omitempty"`
 }
 
 // Verifier reads the files in order, and computes the Merkle tree from their events.
@@ -62,15 +63,15 @@ type Verifier struct {
 	damagedFiles *layout.DamageList // the files that are left out
 
 	progress func(events int64)
-	Doubt    eventstore.Position // after an error: the archive is unverified from here on
+	Doubt    domain.Position // after an error: the archive is unverified from here on
 
-	damagedTo eventstore.Position // the end of the last damaged file so far
+	damagedTo domain.Position // the end of the last damaged file so far
 
-	lastSegment       tree.Stored         // the last Merkle tree segment read so far
-	treeStart         eventstore.Position // where the Merkle tree starts; older releases sealed the events before it
-	firstUnsignedFile int                 // index of the first file with events after the last trusted checkpoint
-	lastSegmentSigned bool                // the last Merkle segment has a checkpoint signed by a trusted key
-	reachedCheckpoint bool                // the Merkle tree has reached the size of VerifyConfig.Checkpoint
+	lastSegment       tree.Stored     // the last Merkle tree segment read so far
+	treeStart         domain.Position // where the Merkle tree starts; older releases sealed the events before it
+	firstUnsignedFile int             // index of the first file with events after the last trusted checkpoint
+	lastSegmentSigned bool            // the last Merkle segment has a checkpoint signed by a trusted key
+	reachedCheckpoint bool            // the Merkle tree has reached the size of VerifyConfig.Checkpoint
 
 	unsaltedFiles       map[int]bool         // files with events that the Merkle tree does not cover
 	rewriteClaimsByFile map[int][]tree.Claim // by file index: fields marked as rewritten by an erasure, which have yet to be verified
@@ -141,7 +142,7 @@ func (v *Verifier) fileChangedError(i int, format string, args ...any) error {
 }
 
 // fileIndexOf returns the index of the file that has a position.
-func (v *Verifier) fileIndexOf(p eventstore.Position) int {
+func (v *Verifier) fileIndexOf(p domain.Position) int {
 	return max(0, slices.IndexFunc(v.manifest.Files, func(f layout.File) bool { return f.To >= p }))
 }
 
@@ -226,7 +227,7 @@ func (v *Verifier) checkSegment(i int, s *tree.Segment) error {
 		v.lastSegment.Root, _ = s.RootAt(s.First) // Follows reports an error
 		v.reachedCheckpoint = v.reachedCheckpoint || v.Checkpoint != nil && v.Checkpoint.Size < s.First
 	}
-	given := eventstore.Digest{}
+	given := domain.Digest{}
 	due := v.Checkpoint != nil && !v.reachedCheckpoint && v.Checkpoint.Size <= s.Size
 	if due {
 		given, _ = s.RootAt(v.Checkpoint.Size) // must run before Verify discards the leaf hashes
@@ -297,7 +298,7 @@ func checkLine(e *wire.Event, line []byte) error {
 		return errors.New("it has two payloads")
 	case !published && (e.Payload != nil || e.PayloadBase64 != nil || e.ContentType != ""):
 		return errors.New("only a published message has a payload and a content type")
-	case published && !slices.Equal(e.Messages, []eventstore.MessageID{eventstore.MessageID(e.Position)}):
+	case published && !slices.Equal(e.Messages, []domain.MessageID{domain.MessageID(e.Position)}):
 		return errors.New("the id of a published message is its position")
 	}
 	if err := tree.CheckTimes(e); err != nil {

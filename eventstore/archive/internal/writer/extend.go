@@ -10,6 +10,7 @@ import (
 	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 )
 
 // concurrentSource is a Source that is safe for concurrent use. A busy broker serves many requests at once, so an archiver
@@ -29,19 +30,19 @@ func Concurrency(from Source) int {
 
 // Goal says when Extend stops. Under load, it may never reach the end of the log's hash chain.
 type Goal struct {
-	Sealed eventstore.Position // what Source.Seal has returned; 0 is no limit
-	GoesOn func() bool         // reports whether to write another file beyond Sealed; may be nil
+	Sealed domain.Position // what Source.Seal has returned; 0 is no limit
+	GoesOn func() bool     // reports whether to write another file beyond Sealed; may be nil
 	// AfterFile is called when a file has joined the manifest, and may rewrite the listed files. Its error stops Extend. It may be nil.
 	AfterFile func() error
 }
 
-func (g Goal) reachedAt(p eventstore.Position) bool {
+func (g Goal) reachedAt(p domain.Position) bool {
 	return g.Sealed > 0 && p >= g.Sealed && (g.GoesOn == nil || !g.GoesOn())
 }
 
 // Extend adds files to the archive, up to a goal or the end of the log's hash chain.
 func Extend(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format codec.Format, goal Goal,
-	progress func(done, end eventstore.Position),
+	progress func(done, end domain.Position),
 ) (added int, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	x := extension{manifest: m, from: from, dir: dir, progress: progress, afterFile: goal.AfterFile}
@@ -59,7 +60,7 @@ type extension struct {
 	manifest  *layout.Manifest
 	from      Source
 	dir       storage.Store
-	progress  func(done, end eventstore.Position)
+	progress  func(done, end domain.Position)
 	afterFile func() error
 	pending   []chan written // the files that are not in the manifest yet
 	added     int
@@ -67,7 +68,7 @@ type extension struct {
 
 type written struct {
 	file   layout.File
-	logEnd eventstore.Position
+	logEnd domain.Position
 	err    error
 }
 
@@ -90,7 +91,7 @@ func (x *extension) run(ctx context.Context, format codec.Format, goal Goal) err
 }
 
 // begin starts to copy the events of a page to a file.
-func (x *extension) begin(ctx context.Context, format codec.Format, page *eventstore.ChainPage, export eventstore.ExportFunc) {
+func (x *extension) begin(ctx context.Context, format codec.Format, page *domain.ChainPage, export eventstore.ExportFunc) {
 	f := layout.File{
 		Format: format, From: page.Begin.To + 1, To: page.End.To,
 		Seal: page.End.Seal, Digest: page.End.Digest, Previous: page.Begin.Digest, Writer: x.manifest.Writer, Missing: page.Missing,

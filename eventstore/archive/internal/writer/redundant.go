@@ -9,9 +9,9 @@ import (
 	"syscall"
 	"time"
 
-	"leat/eventstore"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -54,13 +54,13 @@ func isRedundantFile(ctx context.Context, m *layout.Manifest, from Source, dir s
 
 // eventID identifies an event. An erasure changes neither field, and another event at the same position has another time.
 type eventID struct {
-	position eventstore.Position
+	position domain.Position
 	micros   int64
 }
 
 type eventSet map[eventID]struct{}
 
-func (s eventSet) remove(position eventstore.Position, at time.Time) {
+func (s eventSet) remove(position domain.Position, at time.Time) {
 	delete(s, eventID{position, at.UnixMicro()})
 }
 
@@ -95,8 +95,8 @@ func (s eventSet) removeLogged(ctx context.Context, from Source, f *layout.File,
 	go func() { w.CloseWithError(from.Copy(ctx, w, f.From, f.To, kept)) }()
 	for lines := json.NewDecoder(r); ; {
 		var e struct {
-			Position eventstore.Position `json:"position"`
-			At       time.Time           `json:"at"`
+			Position domain.Position `json:"position"`
+			At       time.Time       `json:"at"`
 		}
 		if err := lines.Decode(&e); errors.Is(err, io.EOF) {
 			return nil

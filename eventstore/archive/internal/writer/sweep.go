@@ -12,6 +12,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 )
 
 // Swept lists the problems that a sweep found.
@@ -69,25 +70,25 @@ func Sweep(ctx context.Context, m *layout.Manifest, from Source, dir storage.Sto
 
 // Extent describes which events are missing from a log.
 type Extent struct {
-	droppedTo         eventstore.Position      // retention has dropped events up to here
-	dropEventPosition eventstore.Position      // position of the log.dropped event that records the drop
-	Undone            [][2]eventstore.Position // ranges undone by restores, with their first and last position
+	droppedTo         domain.Position      // retention has dropped events up to here
+	dropEventPosition domain.Position      // position of the log.dropped event that records the drop
+	Undone            [][2]domain.Position // ranges undone by restores, with their first and last position
 }
 
 // undoes reports whether a range of positions overlaps one that a restore may have undone.
-func (x Extent) undoes(from, to eventstore.Position) bool {
-	return slices.ContainsFunc(x.Undone, func(gap [2]eventstore.Position) bool { return from <= gap[1] && to >= gap[0] })
+func (x Extent) undoes(from, to domain.Position) bool {
+	return slices.ContainsFunc(x.Undone, func(gap [2]domain.Position) bool { return from <= gap[1] && to >= gap[0] })
 }
 
 // ReadExtent asks a log which events it lacks.
 func ReadExtent(ctx context.Context, from Source) (x Extent, err error) {
-	begins := map[eventstore.ChainPoint]Extent{{}: {}} // the dropped range for each possible start of the hash chain; map keys omit the digest
-	for _, kind := range []eventstore.Kind{eventstore.LogDropped, eventstore.LogAdvanced, eventstore.LogRestored} {
+	begins := map[domain.ChainPoint]Extent{{}: {}} // the dropped range for each possible start of the hash chain; map keys omit the digest
+	for _, kind := range []domain.Kind{eventstore.LogDropped, eventstore.LogAdvanced, eventstore.LogRestored} {
 		for e, err := range from.Events(ctx, kind, 0) {
 			var data struct {
-				To           eventstore.Position `json:"to"`
-				LastPosition eventstore.Position `json:"lastPosition"`
-				Digest       string              `json:"digest"`
+				To           domain.Position `json:"to"`
+				LastPosition domain.Position `json:"lastPosition"`
+				Digest       string          `json:"digest"`
 			}
 			if err != nil {
 				return x, fmt.Errorf("ask which events the log has: %w", err)
@@ -95,18 +96,18 @@ func ReadExtent(ctx context.Context, from Source) (x Extent, err error) {
 			// Ignore the decoding error for log.restored: its "to" field is an object, which Unmarshal skips. If
 			// lastPosition is missing, all earlier events count as undone, which is the safe assumption.
 			if err := json.Unmarshal(e.Data, &data); kind != eventstore.LogDropped {
-				x.Undone = append(x.Undone, [2]eventstore.Position{data.LastPosition + 1, e.Position - 1})
+				x.Undone = append(x.Undone, [2]domain.Position{data.LastPosition + 1, e.Position - 1})
 				continue
 			} else if err != nil {
 				return x, fmt.Errorf("read the event at position %d: %w", e.Position, err)
 			}
 			x.droppedTo = data.To
 			x.dropEventPosition = e.Position
-			begins[eventstore.ChainPoint{Seal: e.Position}] = x // where the hash chain starts if retention has kept some events
+			begins[domain.ChainPoint{Seal: e.Position}] = x // where the hash chain starts if retention has kept some events
 			if data.Digest == "" {
 				data.To = 0 // the log had no hash chain yet when these events were dropped
 			}
-			begins[eventstore.ChainPoint{To: data.To}] = x
+			begins[domain.ChainPoint{To: data.To}] = x
 		}
 	}
 	if x.droppedTo == 0 || len(x.Undone) == 0 || x.Undone[len(x.Undone)-1][1] < x.dropEventPosition {
@@ -114,11 +115,11 @@ func ReadExtent(ctx context.Context, from Source) (x Extent, err error) {
 	}
 	// Ask the log where it really begins. A restore from an archive brings dropped events back, which can undo some or
 	// all of the log.dropped events.
-	page, err := from.Verify(ctx, eventstore.ChainPoint{})
+	page, err := from.Verify(ctx, domain.ChainPoint{})
 	if err != nil {
 		return x, fmt.Errorf("ask where the log begins: %w", err)
 	}
-	if then, known := begins[eventstore.ChainPoint{To: page.Begin.To, Seal: page.Begin.Seal}]; known {
+	if then, known := begins[domain.ChainPoint{To: page.Begin.To, Seal: page.Begin.Seal}]; known {
 		x.droppedTo = then.droppedTo
 		x.dropEventPosition = then.dropEventPosition
 	}
@@ -171,7 +172,7 @@ func repairManifestParts(ctx context.Context, m *layout.Manifest, dir storage.St
 		}
 		damage, err := p.Inspect(ctx, dir)
 		if damage != nil {
-			m.Parts[i].SHA256 = eventstore.Digest{} // clearing the digest makes save write this part of the manifest again
+			m.Parts[i].SHA256 = domain.Digest{} // clearing the digest makes save write this part of the manifest again
 			err = m.Save(dir)
 		}
 		if err != nil {
@@ -183,7 +184,7 @@ func repairManifestParts(ctx context.Context, m *layout.Manifest, dir storage.St
 
 // verifyLog checks that the log continues the archive, and that the log's copy of a file's events matches its seals.
 func verifyLog(ctx context.Context, m *layout.Manifest, from Source, i int) error {
-	var cursor eventstore.ChainPoint
+	var cursor domain.ChainPoint
 	if i > 0 {
 		cursor = m.Files[i-1].Cursor()
 	}
@@ -214,22 +215,22 @@ func recopyFileFromLog(ctx context.Context, m *layout.Manifest, from Source, dir
 }
 
 // LastDropped returns the position up to which retention has dropped events, or 0.
-func LastDropped(ctx context.Context, from Source) (eventstore.Position, error) {
+func LastDropped(ctx context.Context, from Source) (domain.Position, error) {
 	drop, err := LastDrop(ctx, from)
 	return drop.To, err
 }
 
 // Drop describes a log.dropped event.
 type Drop struct {
-	To    eventstore.Position `json:"to"` // retention has dropped the events up to here
-	Event eventstore.Position `json:"-"`
+	To    domain.Position `json:"to"` // retention has dropped the events up to here
+	Event domain.Position `json:"-"`
 }
 
 // LastDrop returns the newest drop, or the zero value.
 func LastDrop(ctx context.Context, from Source) (Drop, error) {
 	for attempt := 1; ; attempt++ {
 		drop, err := readLastDrop(ctx, from)
-		overtaken := errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) // the read begins where retention drops
+		overtaken := errors.Is(err, &domain.Error{Code: domain.EventsGone}) // the read begins where retention drops
 		if !overtaken || attempt == maxCopyAttempts {
 			return drop, err
 		}

@@ -15,6 +15,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/wire"
 )
@@ -23,26 +24,26 @@ import (
 // writes only to the archives that its database owns.
 type Source interface {
 	// Seal extends the log's hash chain over new events, and returns the last position that it covers.
-	Seal(ctx context.Context) (eventstore.Position, error)
+	Seal(ctx context.Context) (domain.Position, error)
 	// Verify verifies the next page of the log's hash chain. The zero point stands for its beginning.
-	Verify(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error)
+	Verify(ctx context.Context, after domain.ChainPoint) (domain.ChainPage, error)
 	// Copy writes the events of a range, one per line. kept means that retention has compacted the range, so only some
 	// events remain. If to is 0, it copies to the end of the log.
-	Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error
+	Copy(ctx context.Context, w io.Writer, from, to domain.Position, kept bool) error
 	// Transactions returns the first and last positions of the transactions that begin in a range (see
 	// eventstore.Store.Transactions).
-	Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error)
+	Transactions(ctx context.Context, from, to domain.Position) ([][2]domain.Position, error)
 	// Segments returns the first page of Merkle tree segments for the positions in (after, to] (see
 	// eventstore.Store.ExportSegments).
-	Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error)
+	Segments(ctx context.Context, after, to domain.Position) ([]json.RawMessage, error)
 	// Events yields the events of a kind from a position on.
-	Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[wire.Event, error]
+	Events(ctx context.Context, kind domain.Kind, from domain.Position) iter.Seq2[wire.Event, error]
 	// Note records in the log that a range has been archived (see eventstore.Store.NoteArchive).
 	Note(ctx context.Context, r eventstore.ArchivedRange) error
 }
 
 // CatchUp seals the log and archives its new events, but leaves the erasures to a later run.
-func CatchUp(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, progress func(done, end eventstore.Position)) error {
+func CatchUp(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, progress func(done, end domain.Position)) error {
 	sealed, err := from.Seal(ctx)
 	if err == nil {
 		_, err = Extend(ctx, m, from, dir, m.LastFormat(), Goal{Sealed: sealed}, progress)
@@ -51,12 +52,12 @@ func CatchUp(ctx context.Context, m *layout.Manifest, from Source, dir storage.S
 }
 
 // VerifyPage verifies the next page of the hash chain, and returns any fault as an error.
-func VerifyPage(ctx context.Context, from Source, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
+func VerifyPage(ctx context.Context, from Source, after domain.ChainPoint) (domain.ChainPage, error) {
 	page, err := from.Verify(ctx, after)
 	return page, cmp.Or(err, faultError(page.Faults))
 }
 
-func faultError(faults []eventstore.ChainFault) error {
+func faultError(faults []domain.ChainFault) error {
 	if len(faults) == 0 {
 		return nil
 	}
@@ -66,12 +67,12 @@ func faultError(faults []eventstore.ChainFault) error {
 
 // exportingSource is a Source that can verify and copy events in one read (see eventstore.Store.PlanExport).
 type exportingSource interface {
-	PlanExport(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, eventstore.ExportFunc, error)
+	PlanExport(ctx context.Context, after domain.ChainPoint) (domain.ChainPage, eventstore.ExportFunc, error)
 }
 
 // NextPage checks that the next page of the hash chain continues from a point. It also verifies the page's events, unless it
 // returns a function that does so.
-func NextPage(ctx context.Context, from Source, after eventstore.ChainPoint) (eventstore.ChainPage, eventstore.ExportFunc, error) {
+func NextPage(ctx context.Context, from Source, after domain.ChainPoint) (domain.ChainPage, eventstore.ExportFunc, error) {
 	if source, ok := from.(exportingSource); ok {
 		return source.PlanExport(ctx, after)
 	}
@@ -94,7 +95,7 @@ func Note(ctx context.Context, from Source, f *layout.File) error {
 // dropped it from the log. If the real cause is that the archive belongs to another log, the next verification detects
 // that.
 func IsDropped(err error) bool {
-	return errors.Is(err, &eventstore.Error{Code: eventstore.InvalidField})
+	return errors.Is(err, &domain.Error{Code: domain.InvalidField})
 }
 
 // errChangedMeanwhile means that the copied events may not fit the salts of their tree.
@@ -173,13 +174,13 @@ func readTxBoundsAndSeals(ctx context.Context, f *layout.File, from Source, t *l
 		ranges[i] = fmt.Sprintf("[%d,%d)", span[0], span[1])
 	}
 	f.Transactions = "{" + strings.Join(ranges, ",") + "}"
-	t.Seals = map[eventstore.Position]eventstore.Seal{}
+	t.Seals = map[domain.Position]domain.Seal{}
 	f.SealEnds = nil
 	for e, err := range from.Events(ctx, eventstore.LogSealed, f.To+1) {
 		if err != nil {
 			return err
 		}
-		var seal eventstore.Seal
+		var seal domain.Seal
 		if err := json.Unmarshal(e.Data, &seal); err != nil {
 			return err
 		}
