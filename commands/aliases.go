@@ -32,7 +32,6 @@ type (
 	MirrorTarget   = catalog.MirrorTarget
 	Precondition   = catalog.Precondition
 	RelaySpec      = catalog.RelaySpec
-	RequireChannel = catalog.RequireChannel
 	RequireVHost   = catalog.RequireVHost
 	ScheduleSpec   = catalog.ScheduleSpec
 	TokenSpec      = catalog.TokenSpec

@@ -118,10 +118,10 @@ func (b Broker) invalidateCaches(channel string) {
 func (b Broker) Run(ctx context.Context) error {
 	sweeper := Sweeper{Pool: b.env.Pool, Tasks: b.env.Tasks, Wake: b.env.Notifier.Committed, alarm: b.env.Alarm, grace: outageGrace{length: b.outageGrace}}
 	b.env.Notifier.Subscribe(b.env.Alarm.Arrived)
-	relayer := Relayer{Pool: b.env.Pool, Logger: b.env.Logger}
+	relays := relayer{Pool: b.env.Pool, Logger: b.env.Logger}
 	var parts errgroup.Group
 	parts.Go(func() error { return sweeper.Run(ctx) })
-	parts.Go(func() error { return relayer.Run(ctx) })
+	parts.Go(func() error { return relays.Run(ctx) })
 	parts.Go(func() error { return b.env.Tasks.Run(ctx, schedulesTask, b.runSchedules) })
 	parts.Go(func() error { return b.deliverer.Run(ctx) })
 	parts.Go(func() error { return b.env.Tasks.Run(ctx, autoDeleteTask, b.deleteIdleChannels) })

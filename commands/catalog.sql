@@ -38,7 +38,6 @@ begin
             result := leat_core.declare_channel(name, c ->> 'kind', c ->> 'mode', (c -> 'policy') || (c -> 'client'), actor);
             channel := result.channel;
             created := result.created;
-        when 'require_channel' then channel := leat_core.hold_channel(name, c -> 'if', false, actor);
         when 'alter_channel' then
             patch := (c -> 'policy') || coalesce(c -> 'amqp', '{}');
             messages := leat_core.dropped_by(leat_core.live_channel(name), patch);

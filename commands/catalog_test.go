@@ -31,16 +31,15 @@ func TestChangeIsAllOrNothing(t *testing.T) {
 		domain.ChannelNotFound: {
 			commands.DeleteChannel{Name: "q", Force: true, If: stale},
 			commands.AlterChannel{Name: "q", If: stale},
-			commands.RequireChannel{Name: "q", If: stale},
-			commands.RequireChannel{Name: "\x00"},
+			commands.AlterChannel{Name: "\x00"},
 			commands.DeclareLink{Spec: spec.LinkSpec{Source: "q", Target: "r"}, SourceID: old.ID},
 			commands.DeclareLink{Spec: spec.LinkSpec{Source: "new", Target: "q"}, TargetID: old.ID},
 		},
 		domain.ChannelNotEmpty: {commands.DeleteChannel{Name: "q", Force: true, If: commands.Precondition{Empty: true}}},
 		domain.ChannelInUse: {
-			commands.RequireChannel{Name: "q", If: commands.Precondition{Unused: true}},
-			commands.RequireChannel{Name: "r", If: commands.Precondition{Idle: true}},
-			commands.RequireChannel{Name: "q", If: commands.Precondition{Unlinked: true}},
+			commands.AlterChannel{Name: "q", If: commands.Precondition{Unused: true}},
+			commands.AlterChannel{Name: "r", If: commands.Precondition{Idle: true}},
+			commands.AlterChannel{Name: "q", If: commands.Precondition{Unlinked: true}},
 		},
 	} {
 		for _, change := range changes {

@@ -21,7 +21,7 @@ import (
 )
 
 // erasurePage is one attempt at one transaction of an erasure. It does not pipeline its statements: a large one stuck
-// in the network behind a slow one would make the database look dead (pgsession.Survive).
+// in the network behind a slow one would make the database look dead (package pgsession).
 type erasurePage struct {
 	eraseReader
 	eventSearch *eraseEventSearch

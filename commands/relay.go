@@ -24,7 +24,7 @@ const (
 	relayTimeout           = 30 * time.Second
 )
 
-// Relayer moves the rows of all relays. Many Relayers may run on one database. Only one of
+// relayer moves the rows of all relays. Many relayers may run on one database. Only one of
 // them works on a relay at a time, because it locks the relay's row.
 //
 // A relay reads rows by (transaction_id, offset), as Watermill's subscribers do, and only those that are older than the
@@ -34,7 +34,7 @@ const (
 // A table that was restored into another cluster has transaction ids of the old cluster. A relay notices this by the
 // cluster's identifier, or because its position is ahead of all transactions. By its old position and the greatest
 // offset that it has moved, it then finds the rows that are left (leat_core.place_relay).
-type Relayer struct {
+type relayer struct {
 	Pool   *pgxpool.Pool
 	Logger *slog.Logger
 }
@@ -42,7 +42,7 @@ type Relayer struct {
 const relaysSQL = `-- commands.relays
 select r.name, r.every from leat.relays r`
 
-// relayTask is a relay that this Relayer runs.
+// relayTask is a relay that this relayer runs.
 type relayTask struct {
 	name         string
 	pollInterval time.Duration
@@ -51,12 +51,12 @@ type relayTask struct {
 var relaysTask = supervise.DeclareWork("relays", `exists (select from leat.relays)`)
 
 // Run works until the context ends. While the database is unavailable, it tries again.
-func (r *Relayer) Run(ctx context.Context) error {
+func (r *relayer) Run(ctx context.Context) error {
 	supervise.Each(ctx, &supervise.Task{Name: relaysTask, Logger: r.Logger}, relayDiscoveryInterval, r.loadTasks, r.moveRows)
 	return nil
 }
 
-func (r *Relayer) loadTasks(ctx context.Context) ([]relayTask, error) {
+func (r *relayer) loadTasks(ctx context.Context) ([]relayTask, error) {
 	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
 	defer cancel()
 	rows, err := r.Pool.Query(ctx, relaysSQL)
@@ -70,7 +70,7 @@ func (r *Relayer) loadTasks(ctx context.Context) ([]relayTask, error) {
 }
 
 // moveRows moves the rows of one relay. When a page is rejected, it continues row by row, up to the offending row.
-func (r *Relayer) moveRows(ctx context.Context, t relayTask) {
+func (r *relayer) moveRows(ctx context.Context, t relayTask) {
 	page := relayPageSize
 	(&supervise.Task{Name: "relay " + t.name, Logger: r.Logger}).Repeat(ctx, func(ctx context.Context) (time.Duration, error) {
 		more, err := r.relayNextPage(ctx, t, page)
@@ -107,7 +107,7 @@ const relayStepSQL = `-- commands.relayStep
 select s.more, s.restored, coalesce(s.failure, '') from leat_core.relay_step($1, $2) s`
 
 // relayNextPage moves a page of rows. more says that there may be another page.
-func (r *Relayer) relayNextPage(ctx context.Context, t relayTask, page int) (more bool, err error) {
+func (r *relayer) relayNextPage(ctx context.Context, t relayTask, page int) (more bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
 	defer cancel()
 	var (
@@ -133,7 +133,7 @@ set failure = $2, failed_at = clock_timestamp()
 where r.name = $1 and r.failure is distinct from $2`
 
 // recordError stores the error with the relay, where the API shows it.
-func (r *Relayer) recordError(ctx context.Context, t relayTask, failure error) {
+func (r *relayer) recordError(ctx context.Context, t relayTask, failure error) {
 	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
 	defer cancel()
 	text := strings.ReplaceAll(failure.Error(), "\x00", "\uFFFD")

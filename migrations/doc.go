@@ -22,7 +22,7 @@
 //	                    │
 //	               one transaction   lock tables, convert format 1, apply migrations,
 //	                                 replace functions, call after_migration_N(),
-//	                                 run the broker's check (UpgradeIf)
+//	                                 run the broker's check (Upgrade)
 //
 // Both transactions hold an advisory lock. A schema is identified by the checksums of its
 // migrations. Formats 1 and 2 recorded none, and are identified by the fingerprints in releases/.

@@ -43,18 +43,14 @@ func (r Result) CreateRoles() string {
 // a *NewerError if a newer binary has migrated the database, an *UnknownSchemaError if the schema
 // matches no release, and an *UnsupportedError if Leat cannot use the server.
 func Run(ctx context.Context, pool *pgxpool.Pool, functions ...fs.FS) (Result, error) {
-	return Upgrade(ctx, pool, slog.New(slog.DiscardHandler), functions...)
+	return Upgrade(ctx, pool, slog.New(slog.DiscardHandler), nil, functions...)
 }
 
-// Upgrade migrates the database to this binary's schema, like Run, and logs the progress of long steps.
-func Upgrade(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, functions ...fs.FS) (Result, error) {
-	return UpgradeIf(ctx, pool, logger, nil, functions...)
-}
-
-// UpgradeIf migrates the database like Upgrade, but calls check just before it locks out brokers of earlier releases,
-// and rolls the upgrade back if check fails. The callback sees the new schema, and its own changes are undone. It must
-// use only tx, because the tables are locked. It is not called for a new database, or if there is nothing to upgrade.
-func UpgradeIf(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, check func(ctx context.Context, tx pgx.Tx) error, functions ...fs.FS) (Result, error) {
+// Upgrade migrates the database like Run, and logs the progress of long steps. If check is not nil, it calls that just before it
+// locks out brokers of earlier releases, and rolls the upgrade back if check fails. The callback sees the new schema, and its own
+// changes are undone. It must use only tx, because the tables are locked. It is not called for a new database, or if there is
+// nothing to upgrade.
+func Upgrade(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, check func(ctx context.Context, tx pgx.Tx) error, functions ...fs.FS) (Result, error) {
 	return run(ctx, upgrade{pool: pool, logger: logger, callerCheck: check}, migrationFiles, functions)
 }
 

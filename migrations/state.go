@@ -15,8 +15,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// MinServerVersion is the oldest server_version_num that Leat runs on.
-const MinServerVersion = 150000
+// minServerVersion is the oldest server_version_num that Leat runs on.
+const minServerVersion = 150000
 
 // NewerError says that a newer binary has migrated the database.
 type NewerError struct {
@@ -52,8 +52,8 @@ func checkServer(ctx context.Context, pool *pgxpool.Pool) error {
 	if err := pool.QueryRow(ctx, serverInfoSQL).Scan(&number, &version, &encoding); err != nil {
 		return fmt.Errorf("read server version: %w", err)
 	}
-	if number < MinServerVersion {
-		return &UnsupportedError{What: "server version", Have: version, Need: fmt.Sprintf("%d or newer", MinServerVersion/10000)}
+	if number < minServerVersion {
+		return &UnsupportedError{What: "server version", Have: version, Need: fmt.Sprintf("%d or newer", minServerVersion/10000)}
 	}
 	if encoding != "UTF8" {
 		return &UnsupportedError{What: "encoding", Have: encoding, Need: "UTF8"}

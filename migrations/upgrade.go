@@ -20,7 +20,7 @@ import (
 type upgrade struct {
 	pool        *pgxpool.Pool
 	logger      *slog.Logger
-	callerCheck func(context.Context, pgx.Tx) error // the caller's check, as passed to UpgradeIf; may be nil
+	callerCheck func(context.Context, pgx.Tx) error // the caller's check, as passed to Upgrade; may be nil
 	target      targetSchema
 	result      *Result
 
@@ -178,7 +178,7 @@ func (u *upgrade) migrateSchema(ctx context.Context) error {
 	return u.runWithProgressLog(ctx, "check the start of the broker", func() error { return u.runCheckInSavepoint(ctx) })
 }
 
-// runCheckInSavepoint runs the check passed to UpgradeIf against the upgraded schema, in a savepoint that it then rolls back.
+// runCheckInSavepoint runs the check passed to Upgrade against the upgraded schema, in a savepoint that it then rolls back.
 func (u *upgrade) runCheckInSavepoint(ctx context.Context) error {
 	trial, err := u.tx.Begin(ctx)
 	if err != nil {

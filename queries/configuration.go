@@ -15,7 +15,7 @@ import (
 
 // CatalogTx returns everything that is declared, as a transaction sees it.
 func (*Queries) CatalogTx(ctx context.Context, tx pgx.Tx) (spec.Catalog, error) {
-	d, err := DeclaredIn(ctx, tx)
+	d, err := declaredIn(ctx, tx)
 	return d.Catalog(), err
 }
 

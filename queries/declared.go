@@ -104,14 +104,14 @@ func (q *Queries) ManagedChannels(ctx context.Context, channels []string) ([]str
 // Declared reads everything that is declared. It works without the queue views.
 func (q *Queries) Declared(ctx context.Context) (d Declared, err error) {
 	err = pgx.BeginTxFunc(ctx, q.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
-		d, err = DeclaredIn(ctx, tx)
+		d, err = declaredIn(ctx, tx)
 		return err
 	})
 	return d, stmt.Wrap(err, "read what is declared")
 }
 
-// DeclaredIn reads everything that is declared, as the given transaction sees it.
-func DeclaredIn(ctx context.Context, tx pgx.Tx) (d Declared, err error) {
+// declaredIn reads everything that is declared, as the given transaction sees it.
+func declaredIn(ctx context.Context, tx pgx.Tx) (d Declared, err error) {
 	if d.Channels, err = stmt.Collect(ctx, tx, scanDeclaredChannel, declaredChannelsSQL); err != nil {
 		return d, err
 	}

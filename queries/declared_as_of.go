@@ -57,7 +57,7 @@ func (q *Queries) foldDeclared(ctx context.Context, p domain.Position, archived 
 		if _, err := tx.Exec(ctx, asOfPlannerSettingsSQL); err != nil {
 			return err
 		}
-		d, err = DeclaredIn(ctx, catalogAsOfTx{tx, p, archived})
+		d, err = declaredIn(ctx, catalogAsOfTx{tx, p, archived})
 		return err
 	})
 	return d, err
@@ -85,7 +85,7 @@ order by c.name, p.name`
 var catalogTablePattern = regexp.MustCompile(`\bfrom leat\.(channels|links|relays|mirrors|schedules|users|vhosts|permissions|configuration)\b`)
 
 // catalogAsOfTx wraps a transaction and rewrites its queries to read the catalog tables as of a log position. This lets
-// DeclaredIn use the same SQL for the present and the past.
+// declaredIn use the same SQL for the present and the past.
 type catalogAsOfTx struct {
 	pgx.Tx
 	position domain.Position

@@ -11,9 +11,6 @@ import (
 	"leat/queries/internal/stmt"
 )
 
-// RelayLagMax is the highest Lag of a relay. It also stands for all higher numbers.
-const RelayLagMax = 10_000
-
 // Relay publishes the rows of a table to a channel.
 type Relay struct {
 	Name       string
@@ -24,7 +21,7 @@ type Relay struct {
 	Every      time.Duration
 	Moved      int64
 	MovedAt    *time.Time // nil: no row was moved yet
-	Lag        int64      // number of waiting rows, at most RelayLagMax
+	Lag        int64      // number of waiting rows, counted up to 10,000
 	RestoredAt *time.Time // when the relay last had to reset its position; nil: never
 	Failure    string     // why the relay has stopped; "" while it works
 	FailedAt   *time.Time

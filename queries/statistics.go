@@ -15,12 +15,12 @@ import (
 )
 
 const (
-	// MaxStatisticsSpan is the maximum time between From and To, unless Step is at least a day.
-	MaxStatisticsSpan      = 31 * 24 * time.Hour
+	// maxStatisticsSpan is the maximum time between From and To, unless Step is at least a day.
+	maxStatisticsSpan      = 31 * 24 * time.Hour
 	maxDailyStatisticsSpan = 366 * 24 * time.Hour
 	defaultStatisticsSpan  = time.Hour
-	// MaxStatisticsSteps is the maximum number of intervals per channel in one result.
-	MaxStatisticsSteps = 2000
+	// maxStatisticsSteps is the maximum number of intervals per channel in one result.
+	maxStatisticsSteps = 2000
 )
 
 // StatisticsFilter selects statistics. Times are rounded to minutes: From down, To up.
@@ -273,14 +273,14 @@ func (f *StatisticsFilter) normalize() error {
 	switch span := f.To.Sub(f.From); {
 	case span <= 0:
 		return request.InvalidField("to", "must be after from")
-	case span > maxDailyStatisticsSpan, span > MaxStatisticsSpan+time.Hour && f.Step < 24*time.Hour: // a month may gain an hour when the clocks go back
+	case span > maxDailyStatisticsSpan, span > maxStatisticsSpan+time.Hour && f.Step < 24*time.Hour: // a month may gain an hour when the clocks go back
 		return request.InvalidField("from", "must be at most 31 days before to, or 366 days with a step of 24h or more")
 	case f.Step == 0:
 		f.Step = span
 	case f.Step < time.Minute || f.Step%time.Minute != 0:
 		return request.InvalidField("step", "must be whole minutes")
-	case span > MaxStatisticsSteps*f.Step:
-		return request.InvalidField("step", "must not divide the time into more than %d intervals", MaxStatisticsSteps)
+	case span > maxStatisticsSteps*f.Step:
+		return request.InvalidField("step", "must not divide the time into more than %d intervals", maxStatisticsSteps)
 	}
 	return nil
 }

@@ -87,8 +87,8 @@ func (p *Points) join(ctx context.Context, r domain.SubscribeRequest) (*membersh
 	if err := validatePointArgs(r.Actor, r.Stream, r.Point); err != nil {
 		return nil, err
 	}
-	if r.Partitions < 0 || r.Partitions > MaxPartitions {
-		return nil, invalidFieldError("partitions", "must be from 1 to %d", MaxPartitions)
+	if r.Partitions < 0 || r.Partitions > maxPartitions {
+		return nil, invalidFieldError("partitions", "must be from 1 to %d", maxPartitions)
 	}
 	if err := validateLabel("member", r.Member); err != nil {
 		return nil, err

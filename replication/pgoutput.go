@@ -12,8 +12,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// Publication is the name of the publication for pgoutput.
-const Publication = "leat_streams"
+// publicationName is the name of the publication for pgoutput.
+const publicationName = "leat_streams"
 
 // column is a column that the decoder reads. A publication may have other columns, too, and
 // in any order.
@@ -64,7 +64,7 @@ type pgoutput struct {
 }
 
 func (*pgoutput) options() []string {
-	return []string{"proto_version '1'", "publication_names '" + Publication + "'", "binary 'true'"}
+	return []string{"proto_version '1'", "publication_names '" + publicationName + "'", "binary 'true'"}
 }
 
 var errTruncatedMessage = errors.New("message ends too early")
@@ -123,7 +123,7 @@ func (p *pgoutput) decodeRelation(in *fieldReader) error {
 		return errTruncatedMessage
 	}
 	if name := missingColumn(found); name != "" {
-		return fmt.Errorf("publication %s has no column %s any more", Publication, name)
+		return fmt.Errorf("publication %s has no column %s any more", publicationName, name)
 	}
 	if p.relations == nil || len(p.relations) >= maxRelations {
 		p.relations = map[uint32][]column{}

@@ -16,8 +16,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// MaxPartitions is the largest number of members that can share a stream.
-const MaxPartitions = 64
+// maxPartitions is the largest number of members that can share a stream.
+const maxPartitions = 64
 
 // PointsConfig configures Points. Fields without a default are required.
 type PointsConfig struct {
@@ -80,8 +80,8 @@ func (p *Points) DeclareMatching(
 	if err := validatePointArgs(actor, stream, point); err != nil {
 		return false, err
 	}
-	if partitions < 0 || partitions > MaxPartitions {
-		return false, invalidFieldError("partitions", "must be from 1 to %d", MaxPartitions)
+	if partitions < 0 || partitions > maxPartitions {
+		return false, invalidFieldError("partitions", "must be from 1 to %d", maxPartitions)
 	}
 	at, err := startArgs(start)
 	if err != nil {

@@ -66,7 +66,7 @@ func (s *walSession) ensurePublication(ctx context.Context) (version string, err
 		return "", err
 	}
 	if was.version != "" {
-		s.tail.cfg.Logger.Warn("the publication was altered, and is recreated", "publication", Publication, "fault", was.misconfiguration)
+		s.tail.cfg.Logger.Warn("the publication was altered, and is recreated", "publication", publicationName, "fault", was.misconfiguration)
 	}
 	now, err := s.queryPublication(ctx)
 	if err == nil && now.misconfiguration != "" {
@@ -91,11 +91,11 @@ func (s *walSession) queryPublication(ctx context.Context) (state publicationSta
 func (p publicationState) alteredError() error {
 	switch {
 	case p.version == "":
-		return fmt.Errorf("the publication %s is gone", Publication)
+		return fmt.Errorf("the publication %s is gone", publicationName)
 	case p.misconfiguration == "":
-		return fmt.Errorf("the publication %s was altered or recreated", Publication)
+		return fmt.Errorf("the publication %s was altered or recreated", publicationName)
 	default:
-		return fmt.Errorf("the publication %s was altered: %s", Publication, p.misconfiguration)
+		return fmt.Errorf("the publication %s was altered: %s", publicationName, p.misconfiguration)
 	}
 }
 

@@ -98,7 +98,7 @@ func (s *walSession) startReplication(ctx context.Context, config *pgsession.Con
 		publishing, cancel := context.WithTimeout(ctx, connectTimeout)
 		defer cancel()
 		if s.publicationVersion, err = s.ensurePublication(publishing); err != nil {
-			return fmt.Errorf("make publication %s: %w", Publication, err)
+			return fmt.Errorf("make publication %s: %w", publicationName, err)
 		}
 	}
 	if err := s.createSlot(ctx); err != nil {

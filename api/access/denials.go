@@ -94,7 +94,7 @@ func (l *denialLog) takeSummaries() []denial {
 // repeats of a refusal, or 20 refusals of a user, further ones are counted, and summarized every 10 seconds.
 func (g *Guard) Note(r *http.Request, err error, id Identity, actor string, d Denied) {
 	d.Remote = r.RemoteAddr
-	g.noteDenial(Address(r), err, id, actor, d)
+	g.noteDenial(addressOf(r), err, id, actor, d)
 }
 
 // NoteConnection is Note for a client that does not speak HTTP.

@@ -59,7 +59,7 @@ func (g *Guard) Identify(r *http.Request, ticket string) (Identity, error) {
 		case err != nil:
 			return Identity{}, err
 		case c.user != "":
-			return g.identifyByPassword(r.Context(), c.user, c.secret, Address(r))
+			return g.identifyByPassword(r.Context(), c.user, c.secret, addressOf(r))
 		case g.oidcVerifier != nil && strings.Count(c.secret, ".") == 2: // a JWT; tokens of Leat have no dots
 			return g.identifyByOIDCToken(r.Context(), c.secret)
 		default:
@@ -299,10 +299,10 @@ func (g *Guard) checkPassword(ctx context.Context, name, password string, arrive
 	return id, nil
 }
 
-// Address returns the address of a client without its port. For a proxy on this machine, it is the address that the
+// addressOf returns the address of a client without its port. For a proxy on this machine, it is the address that the
 // proxy has added to X-Forwarded-For. All addresses of an IPv6 network count as one, because a client can choose among
 // them.
-func Address(r *http.Request) string {
+func addressOf(r *http.Request) string {
 	return clientAddress(r.RemoteAddr, r.Header["X-Forwarded-For"])
 }
 

@@ -114,7 +114,7 @@ func Migrate(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger) (resu
 // optional check function against the new schema, and rolls the upgrade back if that fails.
 func migrateWithCheck(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, check func(context.Context, pgx.Tx) error) (result migrations.Result, err error) {
 	err = retryWhileInUse(ctx, pool, logger, func() (err error) {
-		result, err = migrations.UpgradeIf(ctx, pool, logger, check, Functions()...)
+		result, err = migrations.Upgrade(ctx, pool, logger, check, Functions()...)
 		return err
 	})
 	if err != nil {

@@ -262,7 +262,7 @@ func (s *argumentParser) translateDeadLetters(p *spec.PolicyPatch, prefix string
 	case *to == "":
 		fallback = prefix + *key
 	default:
-		fallback = prefix + *to + ExchangeSuffix
+		fallback = prefix + *to + exchangeSuffix
 	}
 	if fallback != "" {
 		p.DeadLetterExpired = new(true)

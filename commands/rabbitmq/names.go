@@ -10,8 +10,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// ExchangeSuffix distinguishes the channel of an exchange from that of a queue with the same name.
-const ExchangeSuffix = ".exchange"
+// exchangeSuffix distinguishes the channel of an exchange from that of a queue with the same name.
+const exchangeSuffix = ".exchange"
 
 // Prefix returns what the channel names of a virtual host begin with.
 func Prefix(vhost string) string {
@@ -50,7 +50,7 @@ func (a Address) String() string {
 // preferredName is the preferred name of the channel. Other addresses may have the same one.
 func (a Address) preferredName() string {
 	if a.Exchange {
-		return Prefix(a.VHost) + a.Name + ExchangeSuffix
+		return Prefix(a.VHost) + a.Name + exchangeSuffix
 	}
 	return Prefix(a.VHost) + a.Name
 }
@@ -113,7 +113,7 @@ func AddressOf(vhost, channel string, exchange bool) Address {
 		a.Name = strings.TrimSuffix(channel, a.qualifiedNameSuffix(""))
 	}
 	if exchange && a.Name == channel {
-		a.Name = strings.TrimSuffix(channel, ExchangeSuffix)
+		a.Name = strings.TrimSuffix(channel, exchangeSuffix)
 	}
 	a.Name = strings.TrimPrefix(a.Name, Prefix(vhost))
 	return a
@@ -150,7 +150,7 @@ func (h Holders) Add(channels map[string]spec.ChannelSpec) {
 		if a := c.AMQP; a != nil && a.VHost != "" {
 			one.VHost = a.VHost
 			if _, held := h[a.Fallback]; !held && a.Fallback != "" {
-				h[a.Fallback] = Holder{VHost: a.VHost, Exchange: strings.HasSuffix(a.Fallback, ExchangeSuffix)}
+				h[a.Fallback] = Holder{VHost: a.VHost, Exchange: strings.HasSuffix(a.Fallback, exchangeSuffix)}
 			}
 		}
 		h[name] = one

@@ -60,7 +60,7 @@ func Parse(url string) (*Config, error) {
 	c, err := ParseStandby(url)
 	if err == nil {
 		c.needsPrimary = true
-		Writable(&c.Pool.ConnConfig.Config)
+		chooseWritable(&c.Pool.ConnConfig.Config)
 	}
 	return c, err
 }
@@ -85,7 +85,7 @@ func ParseStandby(url string) (*Config, error) {
 		c.configureConnection(ctx, config)
 		return nil
 	}
-	Survive(conn)
+	surviveFailover(conn)
 	c.enforcedSettings = extractSessionSettings(conn.RuntimeParams)
 	if err := c.applyLibpqParameters(conn); err != nil {
 		return nil, fmt.Errorf("parse database URL: %w", err)

@@ -17,11 +17,11 @@ const (
 	deadHostTimeout = 10 * time.Second
 )
 
-// Survive configures connections to handle a server failover. All of a broker's connections use it.
+// surviveFailover configures connections to handle a server failover. All of a broker's connections use it.
 //
 //   - A host that dies silently is detected within seconds rather than minutes.
 //   - A session is closed if it can no longer write, or if a commit was not replicated as required.
-func Survive(config *pgconn.Config) {
+func surviveFailover(config *pgconn.Config) {
 	config.OnPgError = isReusable
 	config.OnNotice = closeIfUnreplicated
 	if config.ConnectTimeout == 0 {
@@ -38,8 +38,8 @@ func newDialer(connectTimeout time.Duration, keep net.KeepAliveConfig, userTimeo
 	return dialer.DialContext
 }
 
-// Writable chooses the writable one of several hosts, unless the URL has target_session_attrs.
-func Writable(config *pgconn.Config) {
+// chooseWritable chooses the writable one of several hosts, unless the URL has target_session_attrs.
+func chooseWritable(config *pgconn.Config) {
 	if len(endpoints(config)) > 1 && config.ValidateConnect == nil {
 		config.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
 	}

@@ -96,7 +96,7 @@ func (r changeRequest) encode(*check.Faults) changeRequest { return r }
 type Changed struct {
 	Created  bool    // the declaration created a new object
 	Messages int64   // messages deleted with the channel, or dropped by its new limit or retention
-	Channel  Channel // set by DeclareChannel, AlterChannel and RequireChannel
+	Channel  Channel // set by DeclareChannel and AlterChannel
 	Link     Link    // set by DeclareLink, AlterLink and DeleteLink
 	Warning  string  // set by an AlterChannel that switches circuits off while some are open, or versions a trimmed stream
 
@@ -110,7 +110,7 @@ func (r *Changed) scanTargets(change Change) []any {
 	channel := channelScanTargets(&r.Channel)
 	link := linkScanTargets(&r.Link)
 	switch change.(type) {
-	case DeclareChannel, AlterChannel, RequireChannel:
+	case DeclareChannel, AlterChannel:
 		clear(link)
 	case DeclareLink, AlterLink, DeleteLink:
 		clear(channel)

@@ -125,17 +125,6 @@ func (p Precondition) newRequest(f *check.Faults, op, name string) changeRequest
 	return r
 }
 
-// RequireChannel is a Change that only checks a precondition, and keeps the channel from being
-// altered or deleted until the command ends.
-type RequireChannel struct {
-	Name string
-	If   Precondition
-}
-
-func (c RequireChannel) encode(f *check.Faults) changeRequest {
-	return c.If.newRequest(f, "require_channel", c.Name)
-}
-
 // AlterChannel is a Change that alters a channel's policy, like Declarations.AlterChannel.
 type AlterChannel struct {
 	Name  string

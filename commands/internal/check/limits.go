@@ -26,9 +26,8 @@ const (
 	MaxReason   = 1024 // bytes of a reason, including a consumer's reason for a dead letter
 	MaxPriority = 9    // highest priority that every standard queue accepts
 
-	AMQPPriority = 255     // highest priority of a message that comes over AMQP or goes to an exchange
-	AMQPHeaders  = 1 << 20 // bytes of an AMQP message's headers; fits a full frame stored as both JSON and base64
-	MaxPayload   = 64 << 20
+	AMQPPriority = 255                       // highest priority of a message that comes over AMQP or goes to an exchange
+	AMQPHeaders  = 1 << 20                   // bytes of an AMQP message's headers; fits a full frame stored as both JSON and base64
 	MaxAhead     = 10 * 365 * 24 * time.Hour // how far ahead a message may be due
 	MaxBehind    = 24 * time.Hour            // how old a deliverAt may be
 	MaxFaults    = 100                       // bad items that one error lists

@@ -61,12 +61,12 @@ func ToStorable(s string) string {
 // Between checks that a duration is in a range.
 func (f *Faults) Between(index int, field string, d, low, high time.Duration) {
 	if d < low || d > high {
-		f.Invalid(index, field, "must be from %s to %s", Short(low), Short(high))
+		f.Invalid(index, field, "must be from %s to %s", formatDuration(low), formatDuration(high))
 	}
 }
 
-// Short formats a duration like Go, but without zeros at the end: 24h, not 24h0m0s.
-func Short(d time.Duration) string {
+// formatDuration formats a duration like Go, but without zeros at the end: 24h, not 24h0m0s.
+func formatDuration(d time.Duration) string {
 	text := d.String()
 	if strings.HasSuffix(text, "m0s") {
 		text = strings.TrimSuffix(text, "0s")

@@ -6,11 +6,11 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// FullScanShare is the length of the pause after a scan, as a multiple of the scan's duration.
-const FullScanShare = 20
+// fullScanShare is the length of the pause after a scan, as a multiple of the scan's duration.
+const fullScanShare = 20
 
 // SlowScan is the duration above which a scan cannot run every second within its share of the time.
-const SlowScan = time.Second / FullScanShare
+const SlowScan = time.Second / fullScanShare
 
 // Pacer limits expensive scans to 1/20 of the time.
 type Pacer struct {
@@ -33,7 +33,7 @@ func (p *Pacer) IsFast() bool { return p.Took > 0 && p.Took < SlowScan }
 
 // Due reports whether the next scan may run now, and when it may.
 func (p *Pacer) Due(now time.Time) (at time.Time, ok bool) {
-	at = p.lastScanEnd.Add(FullScanShare * p.Took)
+	at = p.lastScanEnd.Add(fullScanShare * p.Took)
 	return at, !now.Before(at)
 }
 

@@ -20,8 +20,8 @@ const (
 	maxLevel       = 61
 )
 
-// ErrMismatch means that events or stored hashes do not reproduce their Merkle tree segment's root hash.
-var ErrMismatch = errors.New("the events do not have the root hash that was sealed")
+// errMismatch means that events or stored hashes do not reproduce their Merkle tree segment's root hash.
+var errMismatch = errors.New("the events do not have the root hash that was sealed")
 
 type leaf struct {
 	index int64
@@ -133,7 +133,7 @@ func (s *Segment) Check() error {
 	case err != nil && !partial:
 		return err
 	case err == nil && computed != s.Root:
-		return ErrMismatch
+		return errMismatch
 	}
 	if err := s.checkRoot(); err != nil || s.Events() < s.Size-s.First {
 		return err

@@ -48,9 +48,9 @@ func ChannelNotFound(name string) *domain.Error {
 	return domain.NewError(domain.ChannelNotFound, "There is no channel %q.", name)
 }
 
-// MaxPageBytes limits a page's stored size: payloads, headers and ID lists. Rows beyond the limit go to the next page. A
+// maxPageBytes limits a page's stored size: payloads, headers and ID lists. Rows beyond the limit go to the next page. A
 // single oversized row gets a page of its own.
-const MaxPageBytes = 8 << 20
+const maxPageBytes = 8 << 20
 
-// PageBytes returns the limit for a page that is read with ctx: MaxPageBytes, or less while the broker is short of memory.
-func PageBytes(ctx context.Context) int { return readbudget.PageBytes(ctx, MaxPageBytes) }
+// PageBytes returns the limit for a page that is read with ctx: maxPageBytes, or less while the broker is short of memory.
+func PageBytes(ctx context.Context) int { return readbudget.PageBytes(ctx, maxPageBytes) }

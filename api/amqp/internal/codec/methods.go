@@ -287,8 +287,8 @@ var methodIDByType = func() map[reflect.Type]ID {
 // ErrUnknown says that there is no method with this id.
 var ErrUnknown = errors.New("there is no such method")
 
-// ReadID returns the id of the method in a frame.
-func ReadID(payload []byte) (id ID, err error) {
+// readID returns the id of the method in a frame.
+func readID(payload []byte) (id ID, err error) {
 	c := coder{data: payload}
 	c.short(&id.Class)
 	c.short(&id.Method)
@@ -297,7 +297,7 @@ func ReadID(payload []byte) (id ID, err error) {
 
 // Read reads the method in a frame. It may reuse a method that was read before, if that has the same type.
 func Read(payload []byte, reuse Method) (Method, error) {
-	id, err := ReadID(payload)
+	id, err := readID(payload)
 	if err != nil {
 		return nil, err
 	}
