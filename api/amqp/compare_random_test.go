@@ -30,8 +30,8 @@ var (
 )
 
 const (
-	roundCalls      = 250
-	mostDifferences = 10
+	roundCalls     = 250
+	maxDifferences = 10
 )
 
 // The same random calls get the same responses from RabbitMQ and Leat. Each round generates a new topology. make amqp
@@ -51,7 +51,7 @@ func TestRandomCallsLikeRabbitMQ(t *testing.T) {
 		both := pairOf(b, vhost, strings.TrimPrefix(vhost+".x", "/.")) // queue x.plain in the first vhost and queue plain in the second compete for one name
 		t.Run(vhost, func(t *testing.T) {
 			t.Parallel()
-			for differences.Load() < mostDifferences && calls.Load() < int64(*randomCalls) {
+			for differences.Load() < maxDifferences && calls.Load() < int64(*randomCalls) {
 				number, ok := roundNumber(t, rounds.Add(1))
 				if !ok {
 					return

@@ -19,7 +19,7 @@ type round struct {
 	quorum     bool      // the round may have quorum queues
 	copies     bool      // use CC and BCC. Differs from RabbitMQ: dead letters that keep their key ignore both.
 	rejecting  bool      // a generated policy has set the overflow mode, so a full queue may reject publishes
-	leastLimit int       // lowest delivery limit; -1 for none
+	minLimit   int       // lowest delivery limit; -1 for none
 	priorities []uint8
 	declared   map[place]call
 	bindings   []call
@@ -39,7 +39,7 @@ func newRound(random *rand.Rand) *round {
 	if r.quorum = r.IntN(3) == 0; r.quorum { // Differs from RabbitMQ: Leat's quorum queues have strict priorities.
 		r.priorities = of(r, []uint8{0}, []uint8{5, 9, 255})
 	}
-	r.copies, r.leastLimit = r.IntN(2) == 0, of(r, -1, 0, 0)
+	r.copies, r.minLimit = r.IntN(2) == 0, of(r, -1, 0, 0)
 	for vhost, size := range []int{5, 2} {
 		add := func(c call) call {
 			c.Channel = 4 * vhost
@@ -220,7 +220,7 @@ func (r *round) acks(c *player, at place, prefetch int) string {
 	switch {
 	case at.queue == "short" || at.queue == "tail" || at.queue == "brief": // Differs from RabbitMQ: Leat requeues into a full queue, and extends a short TTL.
 		return "noAck"
-	case r.kinds[at] == quorum && (prefetch != 1 || c.holds(at) || c.consumed(at) || at.queue == "retry" && r.leastLimit < 0): // Differs from RabbitMQ: requeued messages keep their place in a quorum queue.
+	case r.kinds[at] == quorum && (prefetch != 1 || c.holds(at) || c.consumed(at) || at.queue == "retry" && r.minLimit < 0): // Differs from RabbitMQ: requeued messages keep their place in a quorum queue.
 		return "noAck"
 	default:
 		return r.flags("noAck")

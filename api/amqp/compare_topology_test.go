@@ -150,7 +150,7 @@ func (r *round) declareQueue(at place) call {
 		arguments["message-ttl"] = of[any](r, 0, "(int8)0", 1, 3_600_000)
 	case "retry":
 		if r.kinds[at] == quorum {
-			maps.Copy(arguments, r.some(map[string][]any{"delivery-limit": {r.leastLimit, 1, "(int8)2"}}))
+			maps.Copy(arguments, r.some(map[string][]any{"delivery-limit": {r.minLimit, 1, "(int8)2"}}))
 		}
 	}
 	if r.kinds[at] != r.defaults[at.vhost] || r.IntN(2) == 0 {
@@ -236,7 +236,7 @@ func (r *round) policy() call {
 		made.Key, made.Arguments = "^brief", r.deadLetters("brief")
 		made.Arguments["message-ttl"] = of(r, 0, 1)
 	case 8:
-		made.Key, made.Arguments["delivery-limit"] = of(r, "^retry$", "^retry"), of(r, r.leastLimit, 1, 2)
+		made.Key, made.Arguments["delivery-limit"] = of(r, "^retry$", "^retry"), of(r, r.minLimit, 1, 2)
 	case 9:
 		made.Arguments["alternate-exchange"] = "spare"
 	default:

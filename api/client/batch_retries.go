@@ -12,16 +12,16 @@ import (
 // outageAfter is how many calls with one message have to fail, without a success between, to count as an outage.
 const outageAfter = 3
 
-// mostSharedFailures is how often in a row a probe fails in a shared batch before it gets its own call even in an outage. Without
+// maxSharedFailures is how often in a row a probe fails in a shared batch before it gets its own call even in an outage. Without
 // this limit, poison probes that look like an outage would keep the other keys blocked for ever.
-const mostSharedFailures = 3
+const maxSharedFailures = 3
 
 // poisonFromAttempt is the first attempt at which a message can count as known poison. Behind a rate limit, healthy messages
 // also fail between successes, so an earlier verdict would cost them attempts.
 const poisonFromAttempt = 5
 
-// mostSuspects is how many messages that have failed alone a consumer remembers.
-const mostSuspects = 10_000
+// maxSuspects is how many messages that have failed alone a consumer remembers.
+const maxSuspects = 10_000
 
 const lastAttemptsWarning = "last attempts keep failing, each in a call of its own. " +
 	"If the handler's service limits its calls, set ConsumeConfig.FullRetryBatches, or snooze when the service refuses one"
@@ -37,7 +37,7 @@ const lastAttemptsWarning = "last attempts keep failing, each in a call of its o
 //     success ends the outage.
 //   - If a message has failed alone, and another call has succeeded since, it is probably poison. From poisonFromAttempt on, its
 //     failures are no sign of an outage, and the next retry comes alone.
-//   - During an outage, failed probes are batched like retries, up to mostSharedFailures times in a row.
+//   - During an outage, failed probes are batched like retries, up to maxSharedFailures times in a row.
 type retryBatches struct {
 	maxBatch   int
 	alwaysFull bool
@@ -84,7 +84,7 @@ func (r *retryBatches) limit(h *heldMessage) int {
 
 // isolatesProbe reports whether a message is a probe that needs a call of its own. The caller holds mu.
 func (r *retryBatches) isolatesProbe(h *heldMessage) bool {
-	most := mostSharedFailures
+	most := maxSharedFailures
 	if r.justSucceeded {
 		most++ // the outage may be over, which is worth one more batch
 	}
@@ -179,7 +179,7 @@ func (s *suspects) add(id domain.MessageID) {
 	}
 	s.successesBefore[id] = s.successes
 	s.oldestFirst = append(s.oldestFirst, id)
-	if len(s.oldestFirst) > mostSuspects {
+	if len(s.oldestFirst) > maxSuspects {
 		delete(s.successesBefore, s.oldestFirst[0])
 		s.oldestFirst = s.oldestFirst[1:]
 	}

@@ -75,7 +75,7 @@ func TestTheOldestSuspectIsForgotten(t *testing.T) {
 		return &heldMessage{delivery: api.Delivery{MessageID: id, Attempt: poisonFromAttempt, MoreAttempts: true}}
 	}
 	r := newRetryBatches("q", ConsumeConfig{}.withDefaults())
-	for id := range domain.MessageID(mostSuspects + 1) {
+	for id := range domain.MessageID(maxSuspects + 1) {
 		r.failed([]*heldMessage{retry(id)})
 	}
 	r.succeeded(nil)

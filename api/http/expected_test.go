@@ -81,7 +81,7 @@ func TestExpectationsBeyondTheCardinalityLimit_Long(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	var channels []string
-	for i := range httpapi.MostLabels {
+	for i := range httpapi.MaxLabels {
 		channels = append(channels, fmt.Sprintf(`"q%d":{}`, i))
 	}
 	s.must(200, "POST", "/v1/config/apply", `{"channels":{`+strings.Join(channels, ",")+`}}`)

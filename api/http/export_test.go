@@ -9,8 +9,8 @@ import (
 	"leat/api/access"
 )
 
-// MostLabels is how many queues have metrics of their own.
-const MostLabels = maxSeriesPerMetric
+// MaxLabels is how many queues have metrics of their own.
+const MaxLabels = maxSeriesPerMetric
 
 // GinRoutes returns the routes that gin really has.
 func GinRoutes() gin.RoutesInfo { return (&server{}).newRouter().Routes() }

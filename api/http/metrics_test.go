@@ -124,11 +124,11 @@ func TestMetricsAreBounded(t *testing.T) {
 			non_retryable, dead_letter_expired, dedup_window, priority_ageing, declared_at, epoch)
 		select '0-' || n, c.kind, c.mode, c.lease, c.max_deliveries, c.retry_strategy, c.base_delay, c.max_delay, c.jitter,
 			c.non_retryable, c.dead_letter_expired, c.dedup_window, c.priority_ageing, c.declared_at, c.epoch
-		from leat.channels c, generate_series(1, $1) n`, httpapi.MostLabels+1)
+		from leat.channels c, generate_series(1, $1) n`, httpapi.MaxLabels+1)
 	require.NoError(t, err)
-	last := "0-" + strconv.Itoa(httpapi.MostLabels+1)
+	last := "0-" + strconv.Itoa(httpapi.MaxLabels+1)
 	s.publish(last, `{"payload":1},{"payload":2}`)
-	s.publish("0-"+strconv.Itoa(httpapi.MostLabels), `{"payload":1}`)
+	s.publish("0-"+strconv.Itoa(httpapi.MaxLabels), `{"payload":1}`)
 	got := s.samples()
 	require.InDelta(t, 1, got[`leat_queue_messages_ready{queue="a"}`], 0)
 	require.InDelta(t, 3, got[`leat_queue_messages_ready{queue="(others)"}`], 0)

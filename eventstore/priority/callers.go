@@ -8,8 +8,8 @@ import (
 const (
 	floodCallers = 512 // fewer waiting publishes are never limited
 	// The limit lies between 8,192 callers, which is more than a batch can hold, and 128.
-	mostCallers  = 8192
-	mostHalvings = 6
+	maxCallers  = 8192
+	maxHalvings = 6
 )
 
 // CallerLimit limits how many callers of one channel share a batch during a flood. A commit wakes all of its callers, and acks
@@ -26,7 +26,7 @@ func (l *CallerLimit) Of(waiting int) int {
 	if waiting <= floodCallers {
 		return waiting
 	}
-	return min(waiting, mostCallers>>l.halvings)
+	return min(waiting, maxCallers>>l.halvings)
 }
 
 // Adjust halves the limit if the broker is saturated, and doubles it otherwise. Call it after each batch, whose callers
@@ -36,7 +36,7 @@ func (l *CallerLimit) Adjust(waiting int, saturated bool) {
 		return
 	}
 	if saturated {
-		l.halvings = min(l.halvings+1, mostHalvings)
+		l.halvings = min(l.halvings+1, maxHalvings)
 	} else {
 		l.halvings = max(l.halvings-1, 0)
 	}

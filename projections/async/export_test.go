@@ -17,8 +17,8 @@ func (c Config) OnStep(f func(ctx context.Context, tx pgx.Tx, step string) error
 	return c
 }
 
-// MostWait sets a projection's maximum backoff after errors.
-func (c Config) MostWait(d time.Duration) Config {
+// WithMaxWait sets a projection's maximum backoff after errors.
+func (c Config) WithMaxWait(d time.Duration) Config {
 	c.maxBackoff = d
 	return c
 }

@@ -56,7 +56,7 @@ func TestExactlyOnceKilledAtEveryStep_Long(t *testing.T) {
 			for _, step := range async.Steps {
 				visits[step] = new(atomic.Int64)
 			}
-			cfg := quick(t, pool).MostWait(50 * time.Millisecond)
+			cfg := quick(t, pool).WithMaxWait(50 * time.Millisecond)
 			cfg.BatchSize = 20
 			cfg = cfg.OnStep(func(ctx context.Context, tx pgx.Tx, step string) error {
 				if visits[step].Add(1) != 20 && random.IntN(15) > 0 { // each step fails at its 20th visit at the latest

@@ -37,7 +37,7 @@ func TestRestoredAndKilled_System(t *testing.T) {
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
 	pool := restore(t, old, address, server.URL())
 	require.Equal(t, position, one[int64](t, pool, `select position from leat.projections where name = 'statistics'`))
-	run(t, quick(t, pool).MostWait(50*time.Millisecond))
+	run(t, quick(t, pool).WithMaxWait(50*time.Millisecond))
 	by = hand(t, pool)
 	for range 10 {
 		act(t, by, r)

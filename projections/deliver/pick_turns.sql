@@ -242,7 +242,7 @@ $$;
 -- the key start, or with inclusive they begin at it. If start is null, they begin at the first key. A key whose runs go on is left
 -- for the next call, unless it is the only one.
 create function leat_core.next_keys(
-    queue integer, now_ timestamptz, start text, inclusive boolean, lowest bigint, most_runs integer,
+    queue integer, now_ timestamptz, start text, inclusive boolean, lowest bigint, max_runs integer,
     out keys text[], out first_ids bigint[], out sizes integer[]
 )
 language plpgsql as $$
@@ -259,12 +259,12 @@ begin
             where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0
               and (r.routing_key, r.rank) > (start_key, start_rank) and r.first_id >= lowest and (r.expires_at <= now_) is not true
             order by r.routing_key, r.rank
-            limit most_runs
+            limit max_runs
         ) r
         group by r.routing_key
         order by r.routing_key
     ) k;
-    if runs = most_runs and cardinality(keys) > 1 then
+    if runs = max_runs and cardinality(keys) > 1 then
         keys := trim_array(keys, 1);
     end if;
 end

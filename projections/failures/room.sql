@@ -16,7 +16,7 @@ declare
     waiting       record;
     free_messages bigint[]; -- by queue; an element is null if the queue has no such limit
     free_bytes    bigint[];
-    most_bytes    bigint[];
+    max_bytes    bigint[];
     refused       bigint[];
     message       record;
     size          integer;
@@ -35,7 +35,7 @@ begin
     waiting := leat_core.merge_sizes(queues);
     select array_agg(-leat_core.excess(greatest(w.messages, 0), c.limit_messages, c.amqp, 'x-max-length') order by c.id),
         array_agg(-leat_core.excess(greatest(w.bytes, 0), c.limit_bytes, c.amqp, 'x-max-length-bytes') order by c.id), array_agg(c.limit_bytes order by c.id)
-    into free_messages, free_bytes, most_bytes
+    into free_messages, free_bytes, max_bytes
     from unnest(queues, waiting.messages, waiting.bytes) w (id, messages, bytes)
     join leat.channels c on c.id = w.id;
     for message in
@@ -53,7 +53,7 @@ begin
                     size := coalesce((select octet_length(e.payload) from leat_core.event(message.origin) e), 0);
                 end if;
                 fits := size <= free_bytes[q];
-                if not fits and size <= most_bytes[q] then
+                if not fits and size <= max_bytes[q] then
                     free_messages[q] := 0;
                 end if;
             end if;

@@ -24,7 +24,7 @@ type LogReader struct {
 	channels            []domain.ChannelID
 	eventsLeft          int               // how many more events the reader may return
 	remaining           Range             // positions that are still to be read
-	mostRemaining       int64             // the greatest size that remaining has had, against which progress is measured
+	maxRemaining        int64             // the greatest size that remaining has had, against which progress is measured
 	endPosition         domain.Position   // end of the log when ReadLog was called; readable once earlier transactions have ended
 	mayAwaitOpenTx      bool              // open transactions may hold some events back
 	scanWindow          Range             // the range of log positions that one filtered query scans
@@ -172,8 +172,8 @@ func (r *LogReader) Next(ctx context.Context, visit func(*record.Event)) error {
 
 func (r *LogReader) reportProgress(ctx context.Context) {
 	left := max(0, int64(r.remaining.High-r.remaining.Low)+1)
-	r.mostRemaining = max(r.mostRemaining, left)
-	progress.Report(ctx, progress.Step{Name: "reading the log", Done: r.mostRemaining - left, Total: r.mostRemaining})
+	r.maxRemaining = max(r.maxRemaining, left)
+	progress.Report(ctx, progress.Step{Name: "reading the log", Done: r.maxRemaining - left, Total: r.maxRemaining})
 }
 
 // readMore reads the next events, first waiting for open transactions if necessary. The low argument is the position at

@@ -11,13 +11,13 @@ log = logging.getLogger("leat")
 
 OUTAGE_AFTER = 3
 """how many calls with one message have to fail, without a success between, to count as an outage"""
-MOST_SHARED_FAILURES = 3
+MAX_SHARED_FAILURES = 3
 """how often in a row a probe fails in a shared batch before it gets its own call even in an outage. Without this limit,
 poison probes that look like an outage would keep the other keys blocked for ever"""
 POISON_FROM_ATTEMPT = 5
 """the first attempt at which a message can count as known poison. Behind a rate limit, healthy messages also fail
 between successes, so an earlier verdict would cost them attempts"""
-MOST_SUSPECTS = 10_000
+MAX_SUSPECTS = 10_000
 """how many messages that have failed alone a consumer remembers"""
 LAST_ATTEMPTS_WARNING = (
     "%s: last attempts keep failing, each in a call of its own. "
@@ -57,7 +57,7 @@ class RetryBatches:
         return self.size if is_retry(message) else self.max_batch
 
     def _isolates_probe(self, message: Message) -> bool:
-        most = MOST_SHARED_FAILURES + self.just_succeeded  # the outage may be over, which is worth one more batch
+        most = MAX_SHARED_FAILURES + self.just_succeeded  # the outage may be over, which is worth one more batch
         return is_failed_probe(message) and (not self.outage or self.shared_failures[message.id] >= most)
 
     def _count_probes(self, batch: list[Message], failed: bool) -> None:
@@ -119,7 +119,7 @@ class Suspects:
 
     def add(self, message: Message) -> None:
         self.successes_before.setdefault(message.id, self.successes)
-        if len(self.successes_before) > MOST_SUSPECTS:
+        if len(self.successes_before) > MAX_SUSPECTS:
             self.successes_before.popitem(last=False)
 
     def is_known_poison(self, message: Message) -> bool:

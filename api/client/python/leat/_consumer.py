@@ -24,9 +24,9 @@ log = logging.getLogger("leat")
 
 ACK = {"type": "ack"}
 RELEASE = {"type": "release"}
-MOST_RECEIPTS = 500
+MAX_RECEIPTS = 500
 """in a frame"""
-MOST_FRAMES = 64
+MAX_FRAMES = 64
 """settlements that wait for their responses"""
 STALL = 0.1
 """how long all handlers have to be busy before deliveries pause, in seconds. Faster ones benefit from prefetching"""
@@ -356,11 +356,11 @@ class Consumer(Reader):
             if receipt not in sent and not (how is ACK and self.acking):
                 groups.setdefault(None if how is ACK else tuple(how.items()), (how, []))[1].append(receipt)
         frames: list[Mapping[str, Any]] = []
-        for how, receipts in list(groups.values())[: MOST_FRAMES - len(self.sent)]:
+        for how, receipts in list(groups.values())[: MAX_FRAMES - len(self.sent)]:
             self.frames += 1
-            self.sent[self.frames] = how, receipts[:MOST_RECEIPTS]
+            self.sent[self.frames] = how, receipts[:MAX_RECEIPTS]
             self.acking = self.acking or how is ACK
-            frames.append({**how, "receipts": receipts[:MOST_RECEIPTS], "id": self.frames})
+            frames.append({**how, "receipts": receipts[:MAX_RECEIPTS], "id": self.frames})
         return frames
 
     def _settled(self, response: Any) -> None:
@@ -392,8 +392,8 @@ class Consumer(Reader):
 
     async def _extend(self, socket: Socket, receipts: list[str]) -> None:
         """Asks for new leases, and does not wait for the responses."""
-        for start in range(0, len(receipts), MOST_RECEIPTS):
-            part = receipts[start : start + MOST_RECEIPTS]
+        for start in range(0, len(receipts), MAX_RECEIPTS):
+            part = receipts[start : start + MAX_RECEIPTS]
             items = [self.held[receipt] for receipt in part if receipt in self.held]
             self.frames += 1
             self.extensions[self.frames] = items, time.time() + 3 * self.extend_every

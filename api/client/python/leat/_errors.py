@@ -159,7 +159,7 @@ def reason(error: BaseException) -> str:
         return ""
 
 
-MOST_STACK = 8192
+MAX_STACK = 8192
 """bytes that the broker keeps"""
 
 
@@ -173,7 +173,7 @@ def stack(error: BaseException) -> str:
     except Exception:
         return ""
     data, gap = text.replace("\0", "\ufffd").encode(errors="replace"), "\n…\n".encode()
-    if len(data) > MOST_STACK:
-        half = (MOST_STACK - len(gap)) // 2
+    if len(data) > MAX_STACK:
+        half = (MAX_STACK - len(gap)) // 2
         data = data[:half] + gap + data[-half:]
     return data.decode(errors="ignore")

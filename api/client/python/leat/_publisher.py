@@ -18,8 +18,8 @@ from leat.types import Published
 
 log = logging.getLogger("leat")
 
-MOST_MESSAGES = 1000
-MOST_BYTES = 1 << 20
+MAX_MESSAGES = 1000
+MAX_BYTES = 1 << 20
 RETRY_FOR = 60.0
 """how long a publish is retried, in seconds"""
 BLOCKING = ("queue_full", "busy")
@@ -98,12 +98,12 @@ class Publisher(ABC):
     def _take(self) -> list[Publication]:
         batch: list[Publication] = []
         size = 0
-        while self.waiting and len(batch) < MOST_MESSAGES:
+        while self.waiting and len(batch) < MAX_MESSAGES:
             if self.waiting[0].key in self.paused:
                 self.postponed.append(self.waiting.popleft())
                 continue
             size += len(self.waiting[0].message)
-            if batch and size > MOST_BYTES:
+            if batch and size > MAX_BYTES:
                 break
             batch.append(self.waiting.popleft())
         return batch

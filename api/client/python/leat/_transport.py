@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-MOST_REDIRECTS = 10
+MAX_REDIRECTS = 10
 FROM_TOKEN = "raised by the token function of Leat's client"
 """the note on such an exception"""
 
@@ -142,7 +142,7 @@ class Transport:
             headers["Content-Type"] = "application/json"
         request, redirects = Request(method.upper(), self._address(path, parameters), headers, body, silence), 0
         while not 200 <= (response := await self._respond(request)).status < 300:
-            request, redirects = redirected(request, response, last=redirects == MOST_REDIRECTS), redirects + 1
+            request, redirects = redirected(request, response, last=redirects == MAX_REDIRECTS), redirects + 1
         self._log = response.headers.get("Leat-Log", "")
         return response
 

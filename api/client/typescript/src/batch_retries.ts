@@ -11,14 +11,14 @@ const outageAfter = 3
  * How often in a row a probe fails in a shared batch before it gets its own call even in an outage. Without this limit, poison
  * probes that look like an outage would keep the other keys blocked for ever.
  */
-const mostSharedFailures = 3
+const maxSharedFailures = 3
 /**
  * The first attempt at which a message can count as known poison. Behind a rate limit, healthy messages also fail between
  * successes, so an earlier verdict would cost them attempts.
  */
 const poisonFromAttempt = 5
 /** How many messages that have failed alone a consumer remembers. */
-const mostSuspects = 10_000
+const maxSuspects = 10_000
 const lastAttemptsWarning =
   'last attempts keep failing, each in a call of its own. ' +
   "If the handler's service limits its calls, set fullRetryBatches, or snooze when the service refuses one"
@@ -64,7 +64,7 @@ export class RetryBatches {
   }
 
   private isolatesProbe({ messageId, probeFailed = false }: Message): boolean {
-    const most = mostSharedFailures + Number(this.justSucceeded) // the outage may be over, which is worth one more batch
+    const most = maxSharedFailures + Number(this.justSucceeded) // the outage may be over, which is worth one more batch
     return probeFailed && (!this.outage || (this.sharedFailures.get(messageId) ?? 0) >= most)
   }
 
@@ -142,7 +142,7 @@ class Suspects {
       return
     }
     this.successesBefore.set(messageId, this.successes)
-    if (this.successesBefore.size > mostSuspects) {
+    if (this.successesBefore.size > maxSuspects) {
       const [oldest] = this.successesBefore.keys()
       this.successesBefore.delete(oldest as Message['messageId'])
     }

@@ -70,8 +70,8 @@ export function atLeastOne(name: string, value: number): void {
 
 const grace = 10_000
 const stallAfter = 100 // ms for which all handlers must be busy before deliveries, and so prefetching, pause
-const mostReceipts = 500 // maximum receipts per frame
-const mostFrames = 64 // maximum settlements that await their responses
+const maxReceipts = 500 // maximum receipts per frame
+const maxFrames = 64 // maximum settlements that await their responses
 
 type Frame = Schemas['DeliveriesFrame'] | Schemas['SettledFrame'] | Schemas['RevokedFrame']
 
@@ -509,7 +509,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       this.paused = paused
       return { frame: { type: 'flow', paused }, responded: false }
     }
-    const next = this.sendable && this.sent.size < mostFrames ? this.nextSettlement() : undefined
+    const next = this.sendable && this.sent.size < maxFrames ? this.nextSettlement() : undefined
     if (!next) {
       this.sendable = false
       return
@@ -537,7 +537,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       const waits = how === ack ? this.acking : behindAcks?.has(how)
       if (!waits && !sent.has(receipt)) {
         next ??= { how, receipts: [] }
-        if (how === next.how && next.receipts.push(receipt) === mostReceipts) {
+        if (how === next.how && next.receipts.push(receipt) === maxReceipts) {
           break
         }
       }
@@ -624,8 +624,8 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   }
 
   private renew(all: Held<T>[]): void {
-    for (let i = 0; i < all.length; i += mostReceipts) {
-      const held = all.slice(i, i + mostReceipts)
+    for (let i = 0; i < all.length; i += maxReceipts) {
+      const held = all.slice(i, i + maxReceipts)
       this.extensions.set(++this.lastId, { held, until: Date.now() + this.lease })
       this.write({ type: 'extend', id: this.lastId, receipts: held.map(({ message }) => message.receipt) })
     }

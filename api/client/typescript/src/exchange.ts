@@ -6,7 +6,7 @@ import { overHttp1 } from './http1.js'
 /** dispatcher is an option of fetch in Node.js. */
 type Init = RequestInit & { method: string; headers: Record<string, string>; dispatcher?: object }
 
-const mostRedirects = 20 // as in fetch
+const maxRedirects = 20 // as in fetch
 
 /** An estimate of the idle connections in the pool of fetch: each response leaves one, and each request takes one. */
 let idle = 0
@@ -41,7 +41,7 @@ async function read(url: string, init: Init): Promise<Response> {
 
 /** Follows the redirects at which fetch would keep the method, and returns the response of any other. */
 async function write(url: string, init: Init): Promise<Response> {
-  for (let left = mostRedirects; ; left--) {
+  for (let left = maxRedirects; ; left--) {
     const response = await attempt(url, { ...init, redirect: 'manual' })
     const { status, type } = response
     const keepsMethod = status === 307 || status === 308 || ((status === 301 || status === 302) && init.method !== 'POST')

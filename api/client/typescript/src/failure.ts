@@ -146,14 +146,14 @@ export function failureOf(error: unknown, thrown = error): Settlement {
   return { type: 'nack', ...describe(error), stack: stackOf(thrown) }
 }
 
-const mostStack = 8192 // maximum size of a stack trace that the broker stores, in bytes
-const mostCauses = 20
+const maxStack = 8192 // maximum size of a stack trace that the broker stores, in bytes
+const maxCauses = 20
 
 /** Returns the stacks of an error and of its causes. A long text loses its middle. */
 function stackOf(error: unknown): string | undefined {
   const parts: string[] = []
   try {
-    for (const todo = isError(error) ? [error as unknown] : []; todo.length > 0 && parts.length < mostCauses; ) {
+    for (const todo = isError(error) ? [error as unknown] : []; todo.length > 0 && parts.length < maxCauses; ) {
       const next = todo.shift()
       if (!isError(next)) {
         parts.push(describe(next).reason)
@@ -169,8 +169,8 @@ function stackOf(error: unknown): string | undefined {
   }
   const bytes = new TextEncoder().encode(parts.join('\ncaused by '))
   const text = (from: number, to?: number) => new TextDecoder().decode(bytes.subarray(from, to))
-  const half = mostStack / 2 - 16 // leaves room for the truncation marker and for split characters
-  return (bytes.length <= mostStack ? text(0) : `${text(0, half)}\n…\n${text(-half)}`) || undefined
+  const half = maxStack / 2 - 16 // leaves room for the truncation marker and for split characters
+  return (bytes.length <= maxStack ? text(0) : `${text(0, half)}\n…\n${text(-half)}`) || undefined
 }
 
 /** Describes any value, even one that throws when it is looked at. */

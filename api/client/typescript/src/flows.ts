@@ -6,7 +6,7 @@ import type { Schemas } from './types.js'
 
 type Flow = Schemas['Flow']
 
-const longestPoll = 20_000 // long-poll timeout in ms, below the timeouts of proxies
+const maxPoll = 20_000 // long-poll timeout in ms, below the timeouts of proxies
 
 export interface WaitForFlowOptions {
   /** Milliseconds until the call fails with the code timeout. Default: 30,000. */
@@ -46,7 +46,7 @@ export async function awaitFlow(client: Transport, id: number, options: WaitForF
   }
   const scope = 'descendants'
   for (const deadline = performance.now() + timeout; ; ) {
-    const wait = Math.ceil(Math.min(Math.max(deadline - performance.now(), 1), longestPoll))
+    const wait = Math.ceil(Math.min(Math.max(deadline - performance.now(), 1), maxPoll))
     const flow = await pageOf(client, id, { scope, wait: `${wait}ms`, ignorePoints: ignorePoints || undefined }, signal)
     if (flow.outcome === 'finished') {
       return complete(client, flow, scope, signal)

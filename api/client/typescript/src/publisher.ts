@@ -8,10 +8,10 @@ import { unlessStalled } from './upload.js'
 
 type PublishResult = Schemas['PublishResult']
 
-const mostMessages = 1000 // maximum messages per request
-const mostCharacters = 1 << 20
+const maxMessages = 1000 // maximum messages per request
+const maxCharacters = 1 << 20
 export const retryFor = 60_000
-const longestPause = 1000 // maximum backoff of a routing key, in ms
+const maxPause = 1000 // maximum backoff of a routing key, in ms
 
 /** crypto.randomUUID is missing on pages without TLS. */
 export function randomId(): string {
@@ -127,7 +127,7 @@ export class Publisher {
         next.json = await next.json.catch(() => '') // the caller already got the error
       }
       size += this.paused.has(next.key) ? 0 : next.json.length
-      if (batch.length === mostMessages || (batch.length > 0 && size > mostCharacters)) {
+      if (batch.length === maxMessages || (batch.length > 0 && size > maxCharacters)) {
         break
       }
       taken++
@@ -182,7 +182,7 @@ export class Publisher {
 
   private postpone(publication: Publication, error: LeatError): void {
     if (this.paused.size === 0) {
-      void sleep(this.warn(error, Math.min(this.backoff(), longestPause))).then(() => {
+      void sleep(this.warn(error, Math.min(this.backoff(), maxPause))).then(() => {
         this.due = true
         this.wake()
       })

@@ -6,7 +6,7 @@
 
 const slice = 10 // ms after a turn in which handlers begin without another one
 const tooLong = 100 // ms between two turns
-const mostAllowed = 1024
+const maxAllowed = 1024
 
 /** When the last turn ended. */
 let last = Number.NEGATIVE_INFINITY
@@ -38,7 +38,7 @@ async function admit(): Promise<void> {
     await task()
     await task()
     const now = performance.now()
-    allowed = now - last < tooLong ? Math.min(2 * allowed, mostAllowed) : 1
+    allowed = now - last < tooLong ? Math.min(2 * allowed, maxAllowed) : 1
     last = now
     begun = Math.min(allowed, waiting.length)
     for (const resolve of waiting.splice(0, begun)) {

@@ -9,7 +9,7 @@ import { ChannelLink, channelPath } from '../ui/value'
 import { type Observed, ObservedFlows, selectFlows } from './topology_flows'
 
 const most = 300 // maximum number of channels in the graph
-const mostLookups = 40 // maximum lookups of channels known only from observed traffic
+const maxLookups = 40 // maximum lookups of channels known only from observed traffic
 
 interface Edge {
   from: string
@@ -168,7 +168,7 @@ function Picture({ of: graph, flows, wanted, around }: PictureProps) {
                   <Node
                     name={name}
                     channel={byName.get(name)}
-                    lookUp={names.size - channels.length <= mostLookups}
+                    lookUp={names.size - channels.length <= maxLookups}
                     wanted={wanted(name)}
                     hidden={name === around ? undefined : hidden.get(name)}
                   />

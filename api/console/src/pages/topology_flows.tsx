@@ -33,7 +33,7 @@ export function selectFlows(flows: Observed[], graph: Schemas['Topology'], most:
   })
 }
 
-const mostRows = 20
+const maxRows = 20
 
 /** The busiest flows of the picture, each with a message that shows it. */
 export function ObservedFlows({ of: flows }: { of: Observed[] }) {
@@ -41,10 +41,10 @@ export function ObservedFlows({ of: flows }: { of: Observed[] }) {
     <Section title="Observed flows">
       <p class="quiet">
         Where messages have caused others in the last 7 days
-        {flows.length > mostRows && `: the busiest ${mostRows} of ${many(flows.length, 'flow')}`}.
+        {flows.length > maxRows && `: the busiest ${maxRows} of ${many(flows.length, 'flow')}`}.
       </p>
       <Table label="Observed flows" head={['Cause and effect', '#Messages', 'Latest', 'Example']} empty="" stacked>
-        {flows.slice(0, mostRows).map((f) => (
+        {flows.slice(0, maxRows).map((f) => (
           <tr key={`${f.source} ${f.target}`}>
             <td class="lead">
               <ChannelLink name={f.source} /> → <ChannelLink name={f.target} />

@@ -154,9 +154,9 @@ func (l timeline) mayWaitAt(eviction overloadEvent, published, sealed int64) (wa
 	return true, delayed
 }
 
-// mostLockedBatches is how many batches of a queue may be locked without a trace in the log: by an open transaction of the test,
+// maxLockedBatches is how many batches of a queue may be locked without a trace in the log: by an open transaction of the test,
 // by an eviction in a frozen session, and by polls and acks that have timed out.
-const mostLockedBatches = 8
+const maxLockedBatches = 8
 
 func (o *overload) checkDroughts(q *overloadedQueue, timelines map[string]timeline) {
 	o.Helper()
@@ -171,7 +171,7 @@ func (o *overload) checkDroughts(q *overloadedQueue, timelines map[string]timeli
 				ready = append(ready, timelines[batch.payloads[0]][0].ID)
 			}
 		}
-		if len(ready) > mostLockedBatches {
+		if len(ready) > maxLockedBatches {
 			o.violation(ready[0], "the worker of %s got nothing from %s to %s, while the messages of %d keys were ready",
 				q.name, drought.began.UTC().Format(time.StampMilli), drought.ended.UTC().Format(time.StampMilli), len(ready))
 			return

@@ -30,7 +30,7 @@ import (
 var upgradeMessages = flag.String("upgrade.messages", "", "the backlogs with which TestUpgradePause measures, separated by commas; the default only shows that it works")
 
 const (
-	longestPause   = 3 * time.Second
+	maxPause       = 3 * time.Second
 	upgradeWorkers = 4
 )
 
@@ -49,7 +49,7 @@ func TestUpgradePause(t *testing.T) {
 			pause := measureUpgrade(t, program, messages)
 			fmt.Fprintf(t.Output(), "the upgrade from %s with %d messages paused for %v\n", last, messages, pause.Round(time.Millisecond))
 			if *upgradeMessages != "" {
-				require.Less(t, pause, longestPause)
+				require.Less(t, pause, maxPause)
 			}
 		})
 	}
