@@ -1,6 +1,9 @@
 // Package api has the JSON types of Leat's HTTP API and WebSockets. They are plain structs,
 // which server, client and command line share. docs/reference/http.md has the conventions of the JSON.
 //
+// The types that the clients send and receive are public. What only the broker uses, such as Streams, AppendMessagesFrame
+// and ProblemOf, may change in any release.
+//
 // # Guarantees
 //
 //   - A consumer gets exactly the bytes that were published (TestContentIsExact). Marshal

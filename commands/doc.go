@@ -13,9 +13,11 @@
 //
 // docs/guides/concepts.md has the guarantees, and docs/internals/architecture.md follows a message through the code.
 //
+// This package is not part of Leat's public API, and may change in any release.
+//
 // # Errors
 //
-// A refused command returns an *[domain.Error], whose Code is listed in docs/reference/errors.md. The methods name
+// A refused command returns a *[domain.Error], whose Code is listed in docs/reference/errors.md. The methods name
 // the codes that are their own. Besides, commands fail with invalid_field, database_unavailable or disk_full, and with
 // shutting_down once [Broker.Run] stops. Those that need the queue views fail with views_rebuilding while the views are
 // lost; a publish then only appends to the log.

@@ -205,7 +205,7 @@ func (b broker) verify() {
 	require.Empty(b.t, texts(b.t.(*testing.T), b.pool, `select v::text from leat_core.verify_views() v`))
 }
 
-// refusal checks that err is an *domain.Error, and returns it.
+// refusal checks that err is a *domain.Error, and returns it.
 func refusal(t testing.TB, err error) *domain.Error {
 	t.Helper()
 	var e *domain.Error

@@ -9,6 +9,8 @@
 // of the log brings its own statement, and stops at SettledPosition. FromPg converts errors of PostgreSQL and of the
 // network to an *Error with a stable Code, for all other packages.
 //
+// This package is not part of Leat's public API, and may change in any release.
+//
 // # Guarantees beyond the manual
 //
 //   - Only an erasure changes events. It removes a message's payload, headers and routing key, and whatever other

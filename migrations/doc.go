@@ -4,6 +4,8 @@
 //
 // It uses no migration library, because tables, functions and rights have to change in one transaction.
 //
+// This package is not part of Leat's public API, and may change in any release.
+//
 // # Guarantees beyond the manual
 //
 //   - Many brokers may call Run at the same time on an empty database, and all of them succeed

@@ -5,6 +5,8 @@
 // Read docs/internals/queue-engine.md first. It explains runs, lanes, their states and the
 // idioms of the SQL, and follows one claim row by row. README.md lists the folders.
 //
+// This package is not part of Leat's public API, and may change in any release.
+//
 // # Guarantees
 //
 //   - G1: the views equal a fold of the log, message by message. leat_core.verify_views compares

@@ -3,6 +3,8 @@
 // docs/internals/architecture.md explains the tail of the write-ahead log. docs/guides/streams.md describes
 // subscriptions, replication points and consumer groups as clients see them.
 //
+// This package is not part of Leat's public API, and may change in any release.
+//
 // # The tail
 //
 //	commit ─▶ walsender, pgoutput ─▶ Tail ─▶ Sink: rows of streams

@@ -17,7 +17,7 @@ const skipReportDelay = time.Second
 
 // Next waits for messages, and returns as many as the flow-control window allows. After idle (0 means never), it
 // returns an empty batch, so that the caller can send a heartbeat. It returns one sooner after skipping messages that
-// did not match, and when its point is paused or resumed. An *domain.Error ends the subscription and gives the
+// did not match, and when its point is paused or resumed. A *domain.Error ends the subscription and gives the
 // reason. While the database is unavailable, Next waits.
 func (s *Subscription) Next(ctx context.Context, idle time.Duration) (domain.StreamBatch, error) {
 	var (

@@ -1,6 +1,8 @@
 // Package access authenticates clients, and decides what they may do. docs/operations/access.md describes users,
 // rights, tokens, sessions and the OIDC issuer.
 //
+// Apart from Issuer, which server.Config exposes, this package may change in any release.
+//
 // # Guarantees
 //
 //   - A request costs no SQL and no argon2: the guard has all users and tokens in memory

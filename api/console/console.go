@@ -3,6 +3,8 @@
 //
 // The TypeScript source is in src. The build output is committed in dist, so that Go alone can build Leat. make console
 // rebuilds it, and CI checks that it matches the source.
+//
+// This package is not part of Leat's public API, and may change in any release.
 package console
 
 import (

@@ -7,6 +7,8 @@
 //	HEAD    read.go    returns the end offset
 //	DELETE  server.go  deletes a stream
 //
+// This package is not part of Leat's public API, and may change in any release.
+//
 // # How it works
 //
 // A stream's content type and fork point are stored in leat.channels.durable_stream, the end of a closed stream in

@@ -1,6 +1,8 @@
 // Package httpapi serves Leat's HTTP API: JSON under /v1, health checks, and the OpenAPI document that describes all
 // routes. docs/reference/http.md has the conventions, raw bodies, response caching and the routes.
 //
+// Apart from Origins, which server.Config exposes, this package may change in any release.
+//
 // # Guarantees beyond the manual
 //
 //   - Bad input gets a problem with a status of 4xx, and never 500. The problem names the code, the
@@ -44,7 +46,7 @@
 // # Failure handling
 //
 // A panic in a handler is logged with its stack, and the client gets status 500. Every refusal is logged with the
-// request's id, code and detail, at a bounded rate (TestRefusalsAreLogged). An error that is not an *domain.Error
+// request's id, code and detail, at a bounded rate (TestRefusalsAreLogged). An error that is not a *domain.Error
 // becomes status 500. Its text is in the log, and not in the response. If an NDJSON response cannot continue, its last
 // line is {"error": Problem}. Without such a line, the response is complete.
 //

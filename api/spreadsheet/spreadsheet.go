@@ -2,6 +2,8 @@
 //
 // docs/reference/csv.md describes the format. Package encoding/csv cannot write it: it does not quote semicolons and
 // tabs, at which spreadsheet programs also split, and with CRLF line ends it drops carriage returns from values.
+//
+// This package is not part of Leat's public API, and may change in any release.
 package spreadsheet
 
 import (

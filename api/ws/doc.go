@@ -1,6 +1,8 @@
 // Package ws serves WebSocket connections: subscriptions to streams with commits, and push
 // consumers of queues. docs/reference/http.md specifies the frames and the close codes.
 //
+// This package is not part of Leat's public API, and may change in any release.
+//
 // # Guarantees beyond the manual
 //
 //   - A client that sends invalid frames, or does not read, cannot harm other clients or fill

@@ -4,6 +4,8 @@
 // equals a declared one (TestImportedQueueEqualsDeclared in api/amqp). A declaration with an invalid argument is
 // rejected; an import reports it. docs/guides/rabbitmq.md describes the mapping.
 //
+// This package is not part of Leat's public API, and may change in any release.
+//
 // # Names
 //
 // A channel gets the plain name of its Address, such as shop.orders, unless another address holds that name. Then it

@@ -3,6 +3,8 @@
 // docs/operations/archives.md and docs/reference/evidence.md describe the formats, and docs/operations/backup.md the restore.
 // The location of an archive is a directory, or s3://bucket/prefix.
 //
+// This package is not part of Leat's public API, and may change in any release.
+//
 // # Guarantees beyond the manual
 //
 //   - Each file holds whole seals (TestArchive).

@@ -1,4 +1,4 @@
-// Package domain has the types of package eventstore that clients need too: positions, ids, errors, and descriptions
+// Package domain has the types that the broker and its clients share: positions, ids, errors, and descriptions
 // of streams and of the log. It imports only the standard library, so a client links no database driver
-// (TestClientIsLight). Package eventstore has aliases of them.
+// (TestClientIsLight).
 package domain

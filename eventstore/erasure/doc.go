@@ -7,6 +7,8 @@
 //
 // The package reads no database and no file. Reading order: subject.go, plan.go, schedules.go, deliveries.go, residues.go, sieve.go, edit.go, selection.go.
 //
+// This package is not part of Leat's public API, and may change in any release.
+//
 // # From a request to a rewritten file
 //
 // An erasure is one plan over the log and an archive. A dry run takes steps 1 to 3 with the same code, and prints the result.

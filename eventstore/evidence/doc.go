@@ -5,6 +5,8 @@
 // the message. The proof of a flow bundles those of its messages. docs/guides/audit.md and
 // docs/reference/evidence.md say what they hold, and what they cannot show.
 //
+// Apart from the types that package api exposes, this package may change in any release.
+//
 // # Leaves
 //
 // An event's leaf in the Merkle tree consists of these fields, big-endian:

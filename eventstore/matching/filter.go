@@ -19,7 +19,7 @@ type Filter func(routingKey string, headers []byte) bool
 const maxFilterHeaderBytes = 32 << 10
 
 // NewFilter compiles a filter of the kind that replication points have, with the rules of leat_core.checked_match. The
-// result is nil if it selects all messages. The error is an *domain.Error about the field match.
+// result is nil if it selects all messages. The error is a *domain.Error about the field match.
 func NewFilter(match *spec.Match) (Filter, error) {
 	m := spec.PointSettings{Match: match}.Complete().Match
 	if fault := invalidFilterReason(m); fault != "" {

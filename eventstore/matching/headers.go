@@ -1,6 +1,8 @@
 // Package matching has the header rules that links and the filters of replication points share.
 //
 // leat_core.routes_of and leat_core.selects have the same rules in SQL.
+//
+// This package is not part of Leat's public API, and may change in any release.
 package matching
 
 import (

@@ -1,6 +1,8 @@
 // Package pgsession opens Leat's connections to PostgreSQL, and makes them independent of the defaults of the server,
 // the database and the role. Programs that embed Leat's packages should open their pool with [Open].
 //
+// This package is not part of Leat's public API, and may change in any release.
+//
 // # Guarantees
 //
 //   - Transactions are read committed unless they ask for another level, and text formats, timeouts and planner settings

@@ -5,6 +5,8 @@
 // Among publishes, a channel with little load comes before one with much (channels.go), and a flood waits in its line
 // instead of Go's scheduler (callers.go).
 // docs/internals/architecture.md lists what belongs to each class.
+//
+// This package is not part of Leat's public API, and may change in any release.
 package priority
 
 // Class is a kind of work. The zero value is Ordinary.

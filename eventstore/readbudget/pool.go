@@ -8,6 +8,8 @@
 //  3. While readers wait, clients that have stopped reading lose their memory, and their connection (hold.go).
 //
 // Input has its own budget, so readers never delay a publish, a poll or an ack.
+//
+// This package is not part of Leat's public API, and may change in any release.
 package readbudget
 
 import (

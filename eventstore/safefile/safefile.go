@@ -5,6 +5,8 @@
 // looks for other calls in the source, and TestFilesSurviveAPowerCut checks the system calls of the program.
 //
 // The usual library, renameio, syncs no directory and does not support Windows.
+//
+// This package is not part of Leat's public API, and may change in any release.
 package safefile
 
 import (

@@ -5,4 +5,6 @@
 // queries and api. Package api has aliases of them. The package does not depend on a database driver.
 //
 // policy.go is the only definition of the policy's fields (TestGeneratedPolicy).
+//
+// Apart from the types that package api exposes, this package may change in any release.
 package spec

@@ -5,6 +5,8 @@
 // the active partitions of the log, it uses a cached plan. A page that begins in a closed partition also bounds the position, so
 // that PostgreSQL skips the other partitions. This is possible because a stream's append lock gives positions in the order of the
 // offsets.
+//
+// This package is not part of Leat's public API, and may change in any release.
 package streamlog
 
 import (

@@ -9,4 +9,6 @@
 //   - [Task.Report] decides which failures are logged. Loops that wait for their own signals call it directly.
 //
 // It depends only on the standard library, so every folder and the client may import it.
+//
+// This package is not part of Leat's public API, and may change in any release.
 package supervise

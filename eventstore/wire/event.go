@@ -1,4 +1,6 @@
 // Package wire has the JSON form of events, which the HTTP API and archives share.
+//
+// Apart from the types that package api exposes, this package may change in any release.
 package wire
 
 import (

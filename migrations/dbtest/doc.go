@@ -35,4 +35,6 @@
 // returns the smaller number. make test-full runs them in full, with -short=false.
 //
 // Main also fails if goroutines are left at the end.
+//
+// This package is not part of Leat's public API, and may change in any release.
 package dbtest

@@ -1,5 +1,7 @@
 // Package fuzztest gives fuzz targets a short, reproducible run in ordinary tests. Go's own engine cannot be seeded,
 // and needs an instrumented build.
+//
+// This package is not part of Leat's public API, and may change in any release.
 package fuzztest
 
 import (

@@ -1,6 +1,8 @@
 // Package pgserver runs a private PostgreSQL server in a data folder. `leat serve` uses it by
 // default, and so do the tests.
 //
+// This package is not part of Leat's public API, and may change in any release.
+//
 // # Guarantees
 //
 //   - A folder has one owner. A second Start on the folder fails with a *LockedError that names

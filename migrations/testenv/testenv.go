@@ -2,6 +2,8 @@
 // itself. Importing it is enough, and package dbtest does so. It exports nothing, and does nothing in the tests of other modules.
 //
 // The variables for tests stay: LEAT_TEST_*, LEAT_POSTGRES_BIN and LEAT_RELEASES.
+//
+// This package is not part of Leat's public API, and may change in any release.
 package testenv
 
 import (

@@ -2,6 +2,8 @@
 // after the commits, in transactions of their own. Commands do not know them.
 // docs/operations/monitoring.md describes how to use and operate them.
 //
+// This package is not part of Leat's public API, and may change in any release.
+//
 // # Guarantees
 //
 //   - Each event counts exactly once in each projection, even if a batch is killed at any step.

@@ -5,6 +5,8 @@
 //
 // docs/guides/mirrors.md has the guarantees, the format of messages, and what happens when a target loses some.
 //
+// This package is not part of Leat's public API, and may change in any release.
+//
 // # How it works
 //
 // The broker that started last runs the mirrors. Two brokers may overlap briefly, and the target then fences the older

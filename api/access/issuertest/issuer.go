@@ -1,5 +1,7 @@
 // Package issuertest provides a small OIDC issuer for tests. It has no login form: every browser is logged in as
 // Issuer.Person.
+//
+// This package is not part of Leat's public API, and may change in any release.
 package issuertest
 
 import (

@@ -1,5 +1,5 @@
-// Explains JSON syntax errors with the same wording as the broker (eventstore/literal/json.go). The messages of
-// JSON.parse are not used, because they differ between browsers and some omit the position.
+// Explains JSON syntax errors. The messages of JSON.parse are not used, because they differ between browsers and some
+// omit the position.
 
 /** Says where a text stops being JSON, and what belongs there; '' if it is JSON. */
 export function faultOf(text: string, hint = ''): string {

@@ -1,5 +1,7 @@
 // Package archivetest lets tests look into an archive, and put it into states that no command of this release leaves behind.
 // It is not public, and may change in any release.
+//
+// This package is not part of Leat's public API, and may change in any release.
 package archivetest
 
 import (

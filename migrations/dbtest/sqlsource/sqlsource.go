@@ -1,4 +1,6 @@
 // Package sqlsource gives tests the SQL statements in Go source, including those that internal packages do not export.
+//
+// This package is not part of Leat's public API, and may change in any release.
 package sqlsource
 
 import (
