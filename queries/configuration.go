@@ -140,8 +140,6 @@ func scheduleSpec(r Schedule) (string, spec.ScheduleSpec) {
 
 func userSpec(u User) (string, spec.UserSettings) {
 	s := spec.UserSettings{Role: omitDefault(u.Role, spec.RoleApplication), Claims: u.Claims}
-	for _, p := range u.Permissions {
-		s.Permissions = append(s.Permissions, p)
-	}
+	s.Permissions = append(s.Permissions, u.Permissions...) // nil if there are none
 	return u.Name, s
 }

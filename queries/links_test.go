@@ -25,7 +25,7 @@ func TestLinks(t *testing.T) {
 		l, _, err := b.broker.DeclareLink(t.Context(), "", declared)
 		require.NoError(t, err)
 		want = append(want, queries.Link{
-			ID: l.ID, Source: l.Source, Target: l.Target, Match: spec.Match(l.Match), Enabled: true, DeclaredAt: l.DeclaredAt,
+			ID: l.ID, Source: l.Source, Target: l.Target, Match: l.Match, Enabled: true, DeclaredAt: l.DeclaredAt,
 		})
 	}
 	var all []queries.Link

@@ -172,5 +172,5 @@ func bindingMatchRule(source commands.Declared, key string, arguments codec.Tabl
 	if err != nil {
 		err = newFault(preconditionFailed, "%v", err)
 	}
-	return spec.Match(rabbitmq.Keyed(match, parseAttributes(source.AMQP).VHost, key)), err
+	return rabbitmq.Keyed(match, parseAttributes(source.AMQP).VHost, key), err
 }

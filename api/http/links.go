@@ -9,7 +9,6 @@ import (
 	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore/domain"
-	"leat/eventstore/spec"
 	"leat/queries"
 )
 
@@ -183,7 +182,7 @@ func linkOf(l commands.Link) api.Link {
 
 func linkFromQuery(l queries.Link) api.Link {
 	return linkOf(commands.Link{
-		ID: l.ID, Source: l.Source, Target: l.Target, Match: spec.Match(l.Match),
+		ID: l.ID, Source: l.Source, Target: l.Target, Match: l.Match,
 		RewriteKey: l.RewriteKey, Enabled: l.Enabled, DeclaredAt: l.DeclaredAt,
 	})
 }
