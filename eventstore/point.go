@@ -57,5 +57,5 @@ type PointPartition struct {
 type PointMember struct {
 	Name   string
 	Broker string // the id of the broker that it is connected to
-	Client string // its actor name, as in the log; "" if a broker before 1.6 serves it
+	Client string // its actor name, as in the log
 }

@@ -111,6 +111,7 @@ func droppedViews(pending []migration) (names []string) {
 }
 
 // acceptsCall reports whether a migration or function file creates a function that can be called with so many arguments.
+// It does not compare their types, and knows no aggregates, of which the public schema has none.
 func (t *targetSchema) acceptsCall(name string, arguments int) bool {
 	files := slices.Clone(t.functions)
 	for _, m := range t.migrations {

@@ -1,7 +1,6 @@
 package queries
 
 import (
-	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -222,11 +221,8 @@ func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
 		})
 		p.Next.Offset = min(p.Next.Offset, next)
 		member := eventstore.PointMember{Name: holders[i], Broker: brokers[i], Client: clients[i]}
-		// A broker of 1.5 records the client only in the partitions that a member gets when it joins.
-		known := slices.IndexFunc(p.Members, func(m eventstore.PointMember) bool { return m.Name == member.Name && m.Broker == member.Broker })
-		if known >= 0 {
-			p.Members[known].Client = cmp.Or(p.Members[known].Client, member.Client)
-		} else if member.Name != "" {
+		known := slices.ContainsFunc(p.Members, func(m eventstore.PointMember) bool { return m.Name == member.Name && m.Broker == member.Broker })
+		if !known && member.Name != "" {
 			p.Members = append(p.Members, member)
 		}
 	}

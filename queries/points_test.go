@@ -78,13 +78,6 @@ func TestPoints(t *testing.T) {
 	require.EqualValues(t, 10, group.Partitions[0].Next)
 	require.Equal(t, "me", group.Partitions[2].Member)
 
-	// A broker of 1.5 takes partitions without recording a client.
-	b.exec(`update leat.point_cursors set owner = row('old', 'broker', 2), leased_until = now() + interval '1 h' where name = 'group' and partition = 1`)
-	b.exec(`update leat.point_cursors set client = 'earlier', client_joined = 3 where name = 'group' and partition = 0`)
-	group, err = b.Point(t.Context(), "s", "group")
-	require.NoError(t, err)
-	require.Equal(t, []eventstore.PointMember{{Name: "me", Broker: "broker", Client: "test"}, {Name: "old", Broker: "broker"}}, group.Members)
-
 	one, err := b.Point(t.Context(), "s", "end")
 	require.NoError(t, err)
 	require.Equal(t, end, one)

@@ -116,10 +116,7 @@ func (s *server) alterUser(c *call) error {
 	if err := c.decodeBody(&wire); err != nil {
 		return err
 	}
-	patch := commands.UserPatch{Role: wire.Role, Password: wire.Password, Disabled: wire.Disabled, Claims: wire.Claims}
-	if wire.Permissions != nil {
-		patch.Permissions = wire.Permissions
-	}
+	patch := commands.UserPatch{Role: wire.Role, Password: wire.Password, Disabled: wire.Disabled, Claims: wire.Claims, Permissions: wire.Permissions}
 	if err := s.Commands.AlterUser(c.ctx(), c.actor, c.pathParam("user"), patch); err != nil {
 		return err
 	}

@@ -15,7 +15,7 @@ import (
 
 // Message identifies a message that a handler has received.
 type Message struct {
-	Log        domain.LogID // "" if the broker is too old to have a log ID
+	Log        domain.LogID
 	ID, Origin domain.MessageID
 	Headers    json.RawMessage
 }

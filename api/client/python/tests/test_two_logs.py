@@ -23,7 +23,6 @@ INBOX = """create table {0}.leat_inbox (consumer text not null, message text not
         at timestamptz not null default clock_timestamp(), primary key (consumer, message));
     grant select, insert on {0}.leat_inbox to {0}; revoke create on schema {0} from {0}"""
 """as release 1.4.0 made it, for a role that cannot change it"""
-OLD_ENTER = "insert into {0}.leat_inbox (consumer, message) values ('billing', '%d') on conflict do nothing returning 1"
 APPLIED = "select id from {0}.applied order by n"
 
 
@@ -74,7 +73,6 @@ def a_queue_and_a_stream_move_under_traffic(s: Stage, second: Broker) -> None:
     new_orders, new_events = later.result()
     assert max(new_orders) < processed and not queues[1].dead_letters()
     assert bills.sql(APPLIED) == orders + new_orders
-    assert not bills.sql(OLD_ENTER % orders[-1]), "a client of 1.4.0 knows what this one has processed"
     eventually(lambda: len(totals.sql(APPLIED)) >= len(events + new_events))
     assert totals.sql(APPLIED) == events + new_events
 
