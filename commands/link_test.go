@@ -121,7 +121,7 @@ func TestLinks(t *testing.T) {
 	require.Equal(t, map[string]any{
 		"kind": "link.declared", "channel": "e", "version": 1.0, "actor": "me", "id": float64(link.ID), "source": "e", "target": "q",
 		"match": "headers", "headers": map[string]any{"a": nil, "n": 1.0}, "header_mode": "all", "rewrite_key": "r", "enabled": true,
-	}, declared)
+	}, event)
 	require.Equal(t, "link.altered", events[1]["kind"])
 	require.Equal(t, false, events[1]["enabled"])
 	require.NotContains(t, events[1], "rewrite_key")

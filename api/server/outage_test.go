@@ -47,6 +47,8 @@ func newOutageSite(t *testing.T) *outageSite {
 	config := Config{DatabaseURL: database, Listener: listener, Tail: TailNotify, Logger: slog.New(slog.DiscardHandler)}.withDefaults()
 	telemetry, err := newTelemetry(t.Context(), config)
 	require.NoError(t, err)
+	config.logID, err = ensureLogID(t.Context(), admin)
+	require.NoError(t, err)
 	b := newBroker(connected(t, database), nil, config, nil, telemetry)
 	require.NoError(t, b.prepareDatabase(t.Context(), config))
 	type run = func(context.Context) (time.Duration, error)

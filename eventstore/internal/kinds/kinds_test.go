@@ -132,7 +132,7 @@ func constants(t *testing.T) map[string]string {
 	text, err := os.ReadFile(filepath.Join(root, "eventstore/kind.go"))
 	require.NoError(t, err)
 	kinds := map[string]string{}
-	for _, m := range regexp.MustCompile(`(\w+) +Kind = "(.+?)"`).FindAllStringSubmatch(string(text), -1) {
+	for _, m := range regexp.MustCompile(`(\w+) +domain\.Kind = "(.+?)"`).FindAllStringSubmatch(string(text), -1) {
 		kinds[m[1]] = m[2]
 	}
 	return kinds

@@ -55,7 +55,7 @@ def test_keys_and_payloads_that_are_easy_to_mistake(
         assert len(client.append(name, "ann", [1, 2], expected_version=3)) == 1 and "*events" in caplog.text
 
         client.append(name, "snapshots", leat.Snapshot(1, None), expected_version=0)
-        assert client.load(name, "snapshots").messages[0].payload == {"version": 1, "state": None}
+        assert client.load(name, "snapshots").messages[0].payload == {"version": 1, "state": None, "basis": None}
 
 
 def test_states_that_cannot_be_copied_whole(broker: Broker, name: str, caplog: pytest.LogCaptureFixture) -> None:
