@@ -12,6 +12,7 @@ import (
 	"leat/commands"
 	"leat/eventstore/domain"
 	"leat/eventstore/spec"
+	"leat/migrations/dbtest"
 )
 
 // Only the clock of the database counts. The clock of this broker, which synctest provides,
@@ -20,7 +21,9 @@ func TestShiftedClock(t *testing.T) {
 	t.Parallel()
 	outside := setup(t)
 	outside.declareAny("q", spec.Standard)
-	config := outside.pool.Config()
+	// A copy of the outside pool's configuration would share its list of connections, whose channels must stay in the bubble.
+	config, err := dbtest.PoolConfig(dbtest.URL(outside.pool))
+	require.NoError(t, err)
 	synctest.Test(t, func(t *testing.T) {
 		require.Equal(t, 2000, time.Now().UTC().Year())
 		pool, err := pgxpool.NewWithConfig(ctx, config)

@@ -88,9 +88,11 @@ func (s site) awaitProjections() {
 // letPass makes the log and the statistics older.
 func (s site) letPass(d time.Duration) {
 	s.awaitProjections()
+	// The minutes take a detour, because one that moves directly can meet another that has not moved yet.
 	_, err := s.pool.Exec(s.t.Context(), fmt.Sprintf(`set local session_replication_role = replica;
 		update leat.events set at = at - interval '%[1]f s';
-		update leat.channel_minutes set minute = minute - interval '%[1]f s'`, d.Seconds()))
+		update leat.channel_minutes set minute = minute + interval '100000 h';
+		update leat.channel_minutes set minute = minute - interval '100000 h' - interval '%[1]f s'`, d.Seconds()))
 	require.NoError(s.t, err)
 }
 
