@@ -41,9 +41,6 @@ var ownLists = map[string]string{
 	"message.altered message.dead_lettered message.delivered message.recovered": "what the statistics follow between arrival and end",
 
 	"mirror.declared mirror.deleted schedule.declared schedule.deleted user.altered user.created vhost.declared vhost.deleted": "their predecessors",
-
-	"config.applied mirror.declared mirror.deleted mirror.skipped relay.deleted schedule.declared schedule.deleted " +
-		"token.created token.revoked user.altered user.created user.deleted": "what brokers of earlier releases append without a version",
 }
 
 // Every list of event kinds that is hard-coded in the module's Go and SQL agrees with Table.
