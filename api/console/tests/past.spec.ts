@@ -7,7 +7,7 @@ test('a log without a seal says whether the broker will seal it', async ({ page,
     [{ ...log, seal: undefined, sealing: undefined }, 'start the broker with --seal 1m'],
   ]) {
     await page.route('**/v1/log', (route) => route.fulfill({ json }))
-    await page.goto('/proof')
+    await page.goto('/audit')
     await expect(page.getByText('The log has no seal yet.')).toContainText(advice)
   }
 })
@@ -15,7 +15,7 @@ test('a log without a seal says whether the broker will seal it', async ({ page,
 test('the chain proves that nobody changed the log', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/proven', {})
   const [id] = await broker.publish('proven', { payload: 1 })
-  await page.goto('/proof')
+  await page.goto('/audit')
   const dialog = page.getByRole('dialog')
   await page.getByRole('button', { name: 'Seal now' }).click()
   await dialog.getByRole('button', { name: 'Seal now' }).click()

@@ -6,7 +6,7 @@ test('an administrator lets people in, and each sees only what he may', async ({
     await broker.api('PUT', '/v1/channels/secret', {})
     await broker.publish('secret', { payload: 1 })
     await broker.api('PUT', '/v1/channels/shop.orders', {})
-    await page.goto(`${broker.url}/people`)
+    await page.goto(`${broker.url}/users`)
     const dialog = page.getByRole('dialog')
     await page.getByRole('button', { name: 'Create a user' }).click()
     await dialog.getByLabel('Name', { exact: true }).fill('ann')
