@@ -26,7 +26,7 @@ var routine = []struct{ name, setup, sql string }{
 	{"poll old messages", "", `select * from leat.poll('aged-waiting', 4)`},
 	{"poll old FIFO messages", "", `select * from leat.poll('aged-fifo', 1)`},
 	{"ack", `select leat.publish('new', 'x')`, `select leat.ack('new', array(select receipt from leat.poll('new', 1)))`},
-	{"ack an old receipt again", "", `select leat.ack('aged-done', array[r.receipt]) from receipts r`},
+	{"ack an old receipt again", "", `select leat.ack('aged-done', array[r.receipt], partial => true) from receipts r`},
 	{"dead-letter an old message", "", `select leat.nack('aged-waiting', array(select receipt from leat.poll('aged-waiting', 1)), 'deadLetter')`},
 	{"read the start of a stream", "", `select * from leat_core.stream_contents((leat_core.live_channel('aged-copies')).id, 1, 4)`},
 	{"read a quiet stream", "", `select * from leat_core.stream_contents((leat_core.live_channel('quiet')).id, 0, 100)`},
@@ -98,7 +98,7 @@ func TestClosedPartitionsAreRead_Long(t *testing.T) {
 		`select payload from leat_core.stream_contents((leat_core.live_channel('aged-copies')).id, 3, 4)`:                                          twice[3:7],
 		`select (select payload from leat_core.next_event(n * 8388608::bigint + 1) where kind = 'message.published') from generate_series(1, 7) n`: once[1:],
 		`select a.result::bytea
-		 from leat.events e, leat.ack('aged-done', array[e.position || ':' || e.message_ids[1]]) a
+		 from leat.events e, leat.ack('aged-done', array[e.position || ':' || e.message_ids[1]], partial => true) a
 		 where e.kind = 'message.delivered'`: strings.Fields(strings.Repeat("acked ", partitions)),
 	}
 	conn, err := pool.Acquire(ctx)

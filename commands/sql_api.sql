@@ -87,7 +87,7 @@ comment on function leat.poll is 'Leases up to max messages of a queue. If lease
 
 -- Settles messages by their receipts. action is ack, or one of the actions of leat_core.settle. Returns one row per
 -- receipt. Its result is the value of the settled parameter if this call settled the message, and otherwise what had
--- already happened to the receipt (leat_core.receipt_outcome).
+-- already happened to the receipt (leat_core.receipt_outcome). With whole, the latter is an error.
 create function leat_core.settle_receipts(
     queue       text,
     receipts    text[],
@@ -96,7 +96,8 @@ create function leat_core.settle_receipts(
     span        interval default null,
     reason      text default null,
     error_class text default null,
-    stack       text default null
+    stack       text default null,
+    whole       boolean default false
 ) returns table (receipt text, result text)
 language plpgsql set search_path = '' as $$
 declare
@@ -136,6 +137,9 @@ begin
     else
         statuses := (leat_core.settle(channel.id, r.deliveries, r.messages, action, actor, span, reason, error_class, stack => stack)).statuses;
     end if;
+    if whole and statuses is not null then
+        perform leat_core.need_all_acked(channel.id, r.places, r.deliveries, r.messages, statuses);
+    end if;
     if action <> 'extend' and (action <> 'ack' or fifo or channel.key_concurrency > 0) then
         -- Wake the consumers: either these messages are back in the queue, or settling them has unblocked the next
         -- messages of their routing keys.
@@ -148,13 +152,45 @@ begin
 end
 $$;
 
-create function leat.ack(queue text, receipts text[]) returns table (receipt text, result text)
-language plpgsql security definer set search_path = '' as $$
+-- Raises an error for the first receipt that an ack has not settled. A receipt may be given more than once.
+create function leat_core.need_all_acked(queue integer, places bigint[], deliveries bigint[], messages bigint[], statuses smallint[]) returns void
+language plpgsql set search_path = '' as $$
+declare
+    missed  record;
+    outcome text;
 begin
-    return query select * from leat_core.settle_receipts(queue, receipts, 'ack', 'acked');
+    select u.delivery, u.message, min(u.place) - 1 as index into missed
+    from unnest(places, deliveries, messages, statuses) u (place, delivery, message, status)
+    group by u.delivery, u.message
+    having min(u.status) > 0
+    order by 3
+    limit 1;
+    if not found then
+        return;
+    end if;
+    outcome := leat_core.receipt_outcome(queue, missed.delivery, missed.message);
+    raise exception 'Receipt %:% cannot be acked: %.', missed.delivery, missed.message, case
+            when outcome in ('lease_expired', 'in_flight') then 'its lease has ended'
+            when outcome = 'purged' then 'its message was cancelled or erased'
+            when outcome = 'wrong_queue' then 'it belongs to another queue'
+            when outcome = 'unknown' then 'no delivery of this queue has it'
+            else 'its message was already ' || replace(outcome, '_', '-') end
+        using errcode = case
+                when outcome in ('lease_expired', 'in_flight', 'purged') then 'LE011'
+                when outcome in ('wrong_queue', 'unknown') then 'LE013'
+                else 'LE012' end,
+            column = 'receipts', constraint = missed.index, detail = outcome,
+            hint = 'Roll back, so that the work is not done twice. With partial => true, leat.ack acks the others, and returns a result for each receipt.';
 end
 $$;
-comment on function leat.ack is 'Acks messages by their receipts. The result is acked, or what happened to the message instead, such as lease_expired.';
+
+create function leat.ack(queue text, receipts text[], partial boolean default false) returns table (receipt text, result text)
+language plpgsql security definer set search_path = '' as $$
+begin
+    return query select * from leat_core.settle_receipts(queue, receipts, 'ack', 'acked', whole => partial is not true);
+end
+$$;
+comment on function leat.ack is 'Acks messages by their receipts, and raises an error unless this call has acked them all. With partial, each result is instead acked, also after an earlier ack, or what else happened to the message, such as lease_expired.';
 
 create function leat.nack(queue text, receipts text[], action text default 'retry', delay interval default null,
     reason text default null, error_class text default null, stack text default null) returns table (receipt text, result text)

@@ -116,12 +116,39 @@ func TestAckFromSQL(t *testing.T) {
 
 	require.Empty(t, texts(t, pool, `select result from leat.ack('q', '{}')`))
 	given := []string{second[1], first[0], "1:1", second[0], second[1], first[1]}
-	require.Equal(t, given, texts(t, pool, `select receipt from leat.ack('q', $1)`, given))
-	require.Equal(t, []string{"acked"}, texts(t, pool, `select distinct result from leat.ack('q', $1)`, append(first, second[:2]...)))
+	require.Equal(t, given, texts(t, pool, `select receipt from leat.ack('q', $1, partial => true)`, given))
+	require.Equal(t, []string{"acked"}, texts(t, pool, `select distinct result from leat.ack('q', $1, partial => true)`, append(first, second[:2]...)))
 	require.Equal(t, []string{"in_flight:1"}, texts(t, pool, `select state || ':' || count(*) from leat.queue_messages group by state`))
 	require.Equal(t, []string{"4"}, texts(t, pool, `
 		select count(distinct i.id)::text from leat.events e, unnest(e.message_ids) i (id) where e.kind = 'message.acked'`))
 	require.Empty(t, texts(t, pool, `select v.message_id::text from leat_core.verify_views() v`))
+}
+
+// The work beside an ack must not commit unless that very ack has settled its messages.
+func TestAckFromSQLIsAllOrNothing(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.Borrow(t)
+	for _, mode := range []string{"standard", "fifo"} {
+		exec(t, pool, `select leat_core.declare_channel($1, 'queue', $1, '{}', 'test')`, mode)
+		exec(t, pool, `select leat.publish($1, 'x', 'k' || n) from generate_series(1, 4) n`, mode)
+		got := texts(t, pool, `select receipt from leat.poll($1, 3, '1 hour')`, mode)
+		sound, acked, released := got[0], got[1], got[2]
+		late := texts(t, pool, `select receipt from leat.poll($1, 1, '1 microsecond')`, mode)[0]
+		exec(t, pool, `select leat.ack($1, array[$2]), leat.release($1, array[$3])`, mode, acked, released)
+
+		for receipt, want := range map[string]string{
+			late:     "its lease has ended. (SQLSTATE LE011)",
+			acked:    "its message was already acked. (SQLSTATE LE012)",
+			released: "its message was already released. (SQLSTATE LE012)",
+			"1:1":    "no delivery of this queue has it. (SQLSTATE LE013)",
+		} {
+			for _, receipts := range [][]string{{receipt}, {sound, receipt}} {
+				_, err := pool.Exec(ctx, `select leat.ack($1, $2)`, mode, receipts)
+				require.ErrorContains(t, err, "Receipt "+receipt+" cannot be acked: "+want)
+			}
+		}
+		require.Equal(t, []string{"acked", "acked"}, texts(t, pool, `select result from leat.ack($1, array[$2, $2])`, mode, sound))
+	}
 }
 
 func TestG3StaleReceiptChangesNothing(t *testing.T) {
@@ -130,10 +157,10 @@ func TestG3StaleReceiptChangesNothing(t *testing.T) {
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`)
 	exec(t, pool, `select leat.publish('q', 'x')`)
 	receipt := texts(t, pool, `select receipt from leat.poll('q', 1, '1 microsecond')`)[0]
-	require.Equal(t, []string{"lease_expired"}, texts(t, pool, `select result from leat.ack('q', array[$1])`, receipt))
+	require.Equal(t, []string{"lease_expired"}, texts(t, pool, `select result from leat.ack('q', array[$1], partial => true)`, receipt))
 	eventually(t, pool, "1", `select attempts::text from leat.queue_messages where state = 'delayed' or state = 'ready'`)
 	require.Equal(t, []string{"lease_expired"}, texts(t, pool, `select result from leat.nack('q', array[$1])`, receipt))
-	require.Equal(t, []string{"unknown"}, texts(t, pool, `select result from leat.ack('q', array['1:1'])`))
+	require.Equal(t, []string{"unknown"}, texts(t, pool, `select result from leat.ack('q', array['1:1'], partial => true)`))
 }
 
 func TestG3SettlingTwice(t *testing.T) {
@@ -143,9 +170,9 @@ func TestG3SettlingTwice(t *testing.T) {
 	exec(t, pool, `select leat_core.declare_channel('other', 'queue', 'standard', '{}', 'test')`)
 	exec(t, pool, `select leat.publish('q', 'x')`)
 	receipt := texts(t, pool, `select receipt from leat.poll('q')`)[0]
-	require.Equal(t, []string{"wrong_queue"}, texts(t, pool, `select result from leat.ack('other', array[$1])`, receipt))
+	require.Equal(t, []string{"wrong_queue"}, texts(t, pool, `select result from leat.ack('other', array[$1], partial => true)`, receipt))
 	for range 2 {
-		require.Equal(t, []string{"acked"}, texts(t, pool, `select result from leat.ack('q', array[$1])`, receipt))
+		require.Equal(t, []string{"acked"}, texts(t, pool, `select result from leat.ack('q', array[$1], partial => true)`, receipt))
 	}
 	require.Equal(t, []string{"1"}, texts(t, pool, `select count(*)::text from leat.events where kind = 'message.acked' and channel_id = (leat_core.live_channel('q')).id`))
 }

@@ -319,7 +319,7 @@ func (h *history) settle() {
 		h.Shuffle(len(h.receipts), func(i, j int) { h.receipts[i], h.receipts[j] = h.receipts[j], h.receipts[i] })
 	}
 	n := 1 + h.IntN(len(h.receipts))
-	const ack, retry, reject = `leat.ack('q', $1)`, `leat.nack('q', $1)`, `leat.nack('q', $1, 'deadLetter')`
+	const ack, retry, reject = `leat.ack('q', $1, partial => true)`, `leat.nack('q', $1)`, `leat.nack('q', $1, 'deadLetter')`
 	h.call("select "+oneOf(h, ack, ack, ack, ack, ack, ack, retry, retry, retry, retry, reject, reject, reject, reject, reject,
 		`leat.nack('q', $1, error_class => 'invalid')`, `leat.nack('q', $1, delay => '12 min')`, `leat.nack('q', $1, 'discard')`,
 		`leat.release('q', $1)`, `leat.release('q', $1, '12 min')`), h.receipts[:n])

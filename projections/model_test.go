@@ -502,7 +502,7 @@ func (m *model) settle(t *rapid.T, what string) {
 	stale := ""
 	if what != "extend" {
 		require.NoError(t, m.pool.QueryRow(context.Background(),
-			`select result from leat.ack($1, $2) limit 1`, queue, receipts).Scan(&stale))
+			`select result from leat.ack($1, $2, partial => true) limit 1`, queue, receipts).Scan(&stale))
 		require.NotEqual(t, "settled", stale)
 	}
 }

@@ -48,7 +48,7 @@ func act(t testing.TB, pool *pgxpool.Pool, r *rand.Rand) {
 	case 4: // leat.publish takes only a time of expiry, which it refuses if that has passed during a stall
 		do(t, pool, `select leat_core.write_messages((leat_core.live_channel($1)).id, true, array[$2], '{x}', ttls => '{300 ms}')`, queue, key)
 	case 5, 6, 7:
-		took(`leat.ack($1, receipts)`)
+		took(`leat.ack($1, receipts, partial => true)`)
 	case 8:
 		took(`leat.nack($1, receipts, 'retry', reason => $2)`, []string{"no stock", ""}[r.IntN(2)])
 	case 9:
