@@ -151,7 +151,7 @@ type PointPatch struct {
 
 	MaxAttempts *int        `json:"maxAttempts,omitempty" minimum:"1" maximum:"1000" doc:"reported failures after which the point gives up on a message; 5 for a new point"`
 	ParkIn      *string     `json:"parkIn,omitempty" doc:"queue that gets a copy of such a message, while the point moves on; \"\": the point stops instead"`
-	Retry       *RetryPatch `json:"retry,omitempty" doc:"backoff between attempts, with the defaults of queues"`
+	Retry       *RetryPatch `json:"retry,omitempty" doc:"backoff between attempts; the default maxDelay of a point is 30s"`
 
 	Match *Match `json:"match,omitempty" doc:"new filter, for all messages that are not committed; {} removes it. The readers connect again"`
 

@@ -21,9 +21,9 @@ func (*Queries) CatalogTx(ctx context.Context, tx pgx.Tx) (spec.Catalog, error) 
 
 // Catalog returns the declarations in the form of a configuration, without the settings that have their defaults.
 func (d Declared) Catalog() spec.Catalog {
-	c := spec.Catalog{Defaults: map[string]spec.PolicyPatch{}, Exclusive: map[string]bool{}}
+	c := spec.Catalog{Defaults: map[spec.ChannelClass]spec.PolicyPatch{}, Exclusive: map[string]bool{}}
 	for _, n := range d.New {
-		c.Defaults[n.Kind+n.Mode] = n.completePatch()
+		c.Defaults[spec.ChannelClass{Kind: n.Kind, Mode: n.Mode, AMQP: n.AMQP != nil}] = n.completePatch()
 	}
 	c.Channels = make(map[string]spec.ChannelSpec, len(d.Channels))
 	for _, ch := range d.Channels {
@@ -31,10 +31,12 @@ func (d Declared) Catalog() spec.Catalog {
 		if ch.AMQP != nil && json.Unmarshal(ch.AMQP, &flags) == nil && flags.Exclusive {
 			c.Exclusive[ch.Name] = true
 		}
-		c.Channels[ch.Name] = spec.ChannelSpec{
+		s := spec.ChannelSpec{
 			Kind: omitDefault(ch.Kind, spec.Queue), Mode: omitDefault(ch.Mode, spec.Standard), Type: ch.Type,
-			Policy: ch.Policy().Patch().Without(c.Defaults[ch.Kind+ch.Mode]), AMQP: amqpSpec(ch.AMQP),
+			Policy: ch.Policy().Patch(), AMQP: amqpSpec(ch.AMQP),
 		}
+		s.Policy = c.WithoutDefaults(s)
+		c.Channels[ch.Name] = s
 	}
 	for _, l := range d.Links {
 		s := spec.LinkSpec{Source: l.Source, Target: l.Target, Match: l.Match, RewriteKey: l.RewriteKey}

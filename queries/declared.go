@@ -15,7 +15,7 @@ import (
 // Declared is everything that a configuration can declare.
 type Declared struct {
 	Channels  []Channel
-	New       []Channel // the default settings of each queue mode, of streams and of exchanges
+	New       []Channel // the default settings of each queue mode, of streams and of exchanges, with and without AMQP attributes
 	Links     []Link
 	Relays    []DeclaredRelay
 	Mirrors   []Mirror
@@ -52,7 +52,8 @@ from (
     union all
     select n.*
     from (values ('queue', 'standard'), ('queue', 'fifo'), ('stream', 'stream'), ('exchange', '')) k (kind, mode)
-    cross join lateral leat_core.new_channel('', k.kind, k.mode, '{"id": 0, "epoch": 0, "declared_at": "epoch"}') n
+    cross join (values ('{}'::jsonb), ('{"amqp": {}}')) a (attributes)
+    cross join lateral leat_core.new_channel('', k.kind, k.mode, a.attributes || '{"id": 0, "epoch": 0, "declared_at": "epoch"}') n
 ) c
 left join leat.channels d on d.id = c.dead_letter_to
 order by c.name, c.kind, c.mode`

@@ -65,7 +65,11 @@ func (q *Queries) revisionsOf(ctx context.Context, events []revisions.Change) ([
 
 const channelStatesSQL = `-- queries.channelStates
 select ` + channelColumnsSQL + `
-from unnest($1::text[]::jsonb[]) with ordinality s (state, n)
+from (
+    select u.n, coalesce(nullif(u.state, 'null'), -- FIFO, because other modes zero the defaults of circuits
+        leat_core.declaration_defaults('queue', lead(u.state) over (order by u.n) -> 'amqp') || '{"mode": "fifo"}') as state
+    from unnest($1::text[]::jsonb[]) with ordinality u (state, n)
+) s
 cross join lateral jsonb_populate_record(null::leat.channels,
     leat_core.channel_defaults() || s.state || '{"id": 0, "name": "", "kind": "", "mode": "", "epoch": 0, "declared_at": "epoch"}'
     || jsonb_strip_nulls(jsonb_build_object('kind', s.state -> 'kind', 'mode', s.state -> 'mode'))) c
@@ -73,12 +77,12 @@ left join leat.channels d on d.id = c.dead_letter_to
 order by s.n`
 
 // channelStates returns two entries for each event that stores a channel's settings: the channel before the event, and
-// after it. If there is no previous state, the default settings are used.
+// after it. If there is no previous state, it is a new channel with today's defaults, which an export omits too.
 func (q *Queries) channelStates(ctx context.Context, events []revisions.Change) ([]Channel, error) {
 	var states []string
 	for _, e := range events {
-		if e.HasChannelState() { // no previous state: assume FIFO, as other modes zero the circuit breaker defaults
-			states = append(states, cmp.Or(string(e.Before.Data), `{"mode": "fifo"}`), string(e.After.Data))
+		if e.HasChannelState() {
+			states = append(states, cmp.Or(string(e.Before.Data), "null"), string(e.After.Data))
 		}
 	}
 	return stmt.Collect(ctx, q.pool, scanDeclaredChannel, channelStatesSQL, states)

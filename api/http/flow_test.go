@@ -22,7 +22,7 @@ func TestChannels(t *testing.T) {
 	require.Equal(t, "fifo", channel.Mode)
 	require.Equal(t, "10s", channel.Policy.Lease.String())
 	require.Zero(t, channel.Policy.Retry.Jitter)
-	require.Equal(t, 5, channel.Policy.MaxDeliveries)
+	require.Equal(t, 20, channel.Policy.MaxDeliveries)
 	require.NotZero(t, channel.Epoch)
 
 	again := s.must(200, http.MethodPut, "/v1/channels/orders", `{"mode":"fifo","policy":{"lease":"10s","retry":{"jitter":0}}}`)

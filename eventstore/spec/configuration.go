@@ -1,6 +1,7 @@
 package spec
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"reflect"
@@ -92,12 +93,46 @@ type ProblemItem struct {
 // Catalog holds all currently declared objects, in the form that is compared with a new configuration to plan its
 // changes.
 type Catalog struct {
-	Configuration                        // all declared objects, with default settings omitted
-	Exclusive     map[string]bool        // channels that belong to an AMQP connection
-	LinkIDs       []domain.LinkID        // parallel to Links
-	Defaults      map[string]PolicyPatch // default policy of new channels, keyed by kind followed by mode
-	Applied       *Applied               // nil if no configuration was applied; without Drift
-	AppliedData   json.RawMessage        // data of the last config.applied event
+	Configuration                              // all declared objects, with default settings omitted
+	Exclusive     map[string]bool              // channels that belong to an AMQP connection
+	LinkIDs       []domain.LinkID              // parallel to Links
+	Defaults      map[ChannelClass]PolicyPatch // default policy of new channels
+	Applied       *Applied                     // nil if no configuration was applied; without Drift
+	AppliedData   json.RawMessage              // data of the last config.applied event
+}
+
+// ChannelClass is what the default policy of a channel depends on.
+type ChannelClass struct {
+	Kind, Mode string
+	AMQP       bool // the channel has AMQP attributes
+}
+
+// Class returns the channel's class, with the default kind and mode filled in.
+func (s ChannelSpec) Class() ChannelClass {
+	class := ChannelClass{Kind: cmp.Or(s.Kind, Queue), Mode: s.Mode, AMQP: s.AMQP != nil}
+	if class.Kind == Queue {
+		class.Mode = cmp.Or(s.Mode, Standard)
+	}
+	return class
+}
+
+// WithDefaults returns the policy that a new channel gets from a declaration. As in leat_core.new_channel, the default
+// maxDelay is at least the base delay.
+func (c Catalog) WithDefaults(s ChannelSpec) PolicyPatch {
+	p := s.Policy.Or(c.Defaults[s.Class()])
+	if s.Policy.Retry.MaxDelay == nil && p.Retry.cutsBaseDelay() {
+		p.Retry.MaxDelay = p.Retry.BaseDelay
+	}
+	return p
+}
+
+// WithoutDefaults returns a channel's policy without the settings that WithDefaults would supply.
+func (c Catalog) WithoutDefaults(s ChannelSpec) PolicyPatch {
+	p := s.Policy.Without(c.Defaults[s.Class()])
+	if s.Policy.Retry.cutsBaseDelay() {
+		p.Retry.MaxDelay = s.Policy.Retry.MaxDelay
+	}
+	return p
 }
 
 // WithoutEmptySections returns the configuration with its empty sections omitted.
@@ -128,10 +163,14 @@ func (p *PolicyPatch) Warning() string {
 
 // Warning describes retry backoff settings that are valid but probably unintended, or returns "".
 func (r *RetryPatch) Warning() string {
-	if base, most := r.BaseDelay, r.MaxDelay; base != nil && most != nil && *base > *most {
-		return fmt.Sprintf("The maximum delay is shorter than the base delay, so a retry waits at most %v. Raise the maximum delay to wait %v.", *most, *base)
+	if r.cutsBaseDelay() {
+		return fmt.Sprintf("The maximum delay is shorter than the base delay, so a retry waits at most %v. Raise the maximum delay to wait %v.", *r.MaxDelay, *r.BaseDelay)
 	}
 	return ""
+}
+
+func (r *RetryPatch) cutsBaseDelay() bool {
+	return r.BaseDelay != nil && r.MaxDelay != nil && *r.BaseDelay > *r.MaxDelay
 }
 
 func isNonZero[T comparable](value *T) bool {

@@ -15,7 +15,7 @@ type PointSettings struct {
 	Match       *Match      `json:"match,omitempty" doc:"filter for all readers, with a pattern or headers as in a link; default: all messages"`
 	MaxAttempts int         `json:"maxAttempts,omitempty" doc:"reported failures after which the point gives up on a message, 1 to 1000; default 5"`
 	ParkIn      string      `json:"parkIn,omitempty" doc:"queue that gets a copy of such a message, while the point moves on; default: the point stops"`
-	Retry       *RetryPatch `json:"retry,omitempty" doc:"backoff between attempts"`
+	Retry       *RetryPatch `json:"retry,omitempty" doc:"backoff between attempts; the default maxDelay of a point is 30s"`
 
 	SingleActive bool `json:"singleActive,omitempty" doc:"one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; default: a new reader ends the one before it"`
 

@@ -10,7 +10,7 @@ package spec
 // sends a policy back then neither resets the field nor fails on a broker that lacks it.
 type PolicyPatch struct {
 	Lease             *Duration  `json:"lease,omitempty" topic:"Delivery" range:"100ms,24h" doc:"lease of a delivery, unless the poll names another one; default 30s"`
-	MaxDeliveries     *int       `json:"maxDeliveries,omitempty" topic:"Failures" minimum:"0" maximum:"1000000" doc:"number of failed attempts after which a message becomes a dead letter; default 5; 0: never"`
+	MaxDeliveries     *int       `json:"maxDeliveries,omitempty" topic:"Failures" minimum:"0" maximum:"1000000" doc:"number of failed attempts after which a message becomes a dead letter; default 20; 0: never"`
 	Retry             RetryPatch `json:"retry,omitzero" topic:"Failures"`
 	NonRetryable      *[]string  `json:"nonRetryable,omitempty" topic:"Failures" rule:"classes" nullable:"false" doc:"error classes that dead-letter a message without a retry"`
 	DeadLetterExpired *bool      `json:"deadLetterExpired,omitempty" topic:"Dead letters" doc:"whether expired messages become dead letters; default false"`
@@ -70,7 +70,7 @@ type CircuitPatch struct {
 // RetryPatch sets some settings of retries.
 type RetryPatch struct {
 	Strategy  *string   `json:"strategy,omitempty" enum:"exponential,fixed" doc:"retry backoff: exponential doubles the delay after each attempt, fixed keeps it; default exponential"`
-	BaseDelay *Duration `json:"baseDelay,omitempty" column:"base_delay" doc:"backoff before the first retry; default 1s"`
-	MaxDelay  *Duration `json:"maxDelay,omitempty" column:"max_delay" doc:"maximum backoff before a retry; default 30s"`
+	BaseDelay *Duration `json:"baseDelay,omitempty" column:"base_delay" doc:"backoff before the first retry; given alone, it raises a queue's lower maxDelay; default 1s"`
+	MaxDelay  *Duration `json:"maxDelay,omitempty" column:"max_delay" doc:"maximum backoff before a retry; default 1h"`
 	Jitter    *float64  `json:"jitter,omitempty" column:"jitter" minimum:"0" maximum:"1" doc:"fraction of the backoff that is random, from 0 to 1; default 0.2"`
 }

@@ -1,7 +1,8 @@
 -- Lists the settings of a channel's policy. Each is a column of leat.channels and a key in the data of channel events.
 -- The scope column says which kinds of channel have the setting (see leat_core.why_inapplicable).
 --
--- Never change a default once it is released: events that omit a setting are read as having its default.
+-- Never change a default once it is released: events that omit a setting are read as having its default. To give new
+-- channels another one, add it to leat_core.declaration_defaults.
 create function leat_core.channel_settings() returns table (name text, scope text, "default" jsonb)
 language sql immutable as $$
     values
@@ -51,9 +52,29 @@ language sql immutable as $$
     from leat_core.channel_settings() s
 $$;
 
+-- Returns the defaults of a new channel. amqp has its AMQP attributes, if any. A queue with such attributes follows
+-- RabbitMQ, whose clients expect a quick redelivery, so it does not get the retries that outlast an outage.
+create function leat_core.declaration_defaults(kind text, amqp jsonb) returns jsonb
+language sql immutable as $$
+    select leat_core.channel_defaults() || case
+        when kind = 'queue' and nullif(amqp, 'null') is null then '{"max_deliveries": 20, "max_delay": "01:00:00"}'::jsonb
+        else '{}' end
+$$;
+
+-- Completes a policy that names base_delay but no max_delay, so that the maximum in effect does not cut the base delay.
+-- spec.Catalog.WithDefaults does the same for the channels of a configuration.
+create function leat_core.with_room_for_base_delay(policy jsonb, max_delay interval) returns jsonb
+language sql stable as $$
+    select case when (policy ->> 'base_delay')::interval > max_delay
+        then jsonb_build_object('max_delay', policy -> 'base_delay') || policy
+        else policy end
+$$;
+
 -- Returns a new channel. It has the default of each setting that the policy leaves out.
 create function leat_core.new_channel(name text, kind text, mode text, policy jsonb default '{}') returns leat.channels
 language sql stable as $$
     select jsonb_populate_record(null::leat.channels,
-        leat_core.channel_defaults() || policy || jsonb_build_object('name', name, 'kind', kind, 'mode', mode, 'linked', false))
+        defaults || leat_core.with_room_for_base_delay(policy, (defaults ->> 'max_delay')::interval)
+            || jsonb_build_object('name', name, 'kind', kind, 'mode', mode, 'linked', false))
+    from leat_core.declaration_defaults(kind, policy -> 'amqp') defaults
 $$;

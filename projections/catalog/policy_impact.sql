@@ -66,7 +66,7 @@ $$;
 -- Returns a channel with the settings of a patch. Its key policyArguments replaces the arguments from AMQP policies.
 create function leat_core.patched_channel(channel leat.channels, patch jsonb) returns leat.channels
 language sql stable as $$
-    select jsonb_populate_record(channel, patch || jsonb_build_object('amqp', case
+    select jsonb_populate_record(channel, leat_core.with_room_for_base_delay(patch, channel.max_delay) || jsonb_build_object('amqp', case
         when not patch ? 'policyArguments' then channel.amqp
         when patch -> 'policyArguments' = 'null' then channel.amqp - 'policyArguments'
         else jsonb_set(channel.amqp, '{policyArguments}', patch -> 'policyArguments') end))

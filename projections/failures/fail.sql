@@ -42,10 +42,11 @@ end
 $$;
 
 -- Returns the delay before a retry, by a queue's policy. The jitter only shortens it, so max_delay stays the upper bound.
+-- It computes in seconds, because a doubled base delay soon exceeds the range of an interval.
 create function leat_core.backoff(channel leat.channels, attempts integer) returns interval
 language sql as $$
-    select (1 - channel.jitter * random()) * least(channel.max_delay, channel.base_delay
-        * case when channel.retry_strategy = 'fixed' then 1 else power(2, least(attempts, 40) - 1) end)
+    select make_interval(secs => (1 - channel.jitter * random()) * least(date_part('epoch', channel.max_delay),
+        date_part('epoch', channel.base_delay) * case when channel.retry_strategy = 'fixed' then 1 else power(2, least(attempts, 40) - 1) end))
 $$;
 
 -- Does the work of leat_core.fail_runs for several nacks of a standard queue, in less time than one nack takes there. The caller has

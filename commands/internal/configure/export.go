@@ -34,7 +34,7 @@ func Export(c spec.Catalog, access bool) spec.Configuration {
 			delete(all.Channels, name)
 		} else if len(all.VHosts[vhost].Policies) > 0 {
 			bare := g.switchPolicies(name, s, g.currentVHosts[vhost], rabbitmq.VHost{})
-			bare.Policy = bare.Policy.Without(g.withChannelDefaults(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}).Policy)
+			bare.Policy = c.WithoutDefaults(bare)
 			all.Channels[name] = bare
 			if bare.AMQP.Fallback != s.AMQP.Fallback {
 				implied[name] = s.AMQP.Fallback

@@ -44,15 +44,10 @@ type currentCatalog struct{ spec.Catalog }
 // withChannelDefaults fills in the kind, the mode and the policy that a channel has by default. AMQP attributes count only
 // at creation, so they are omitted.
 func (d currentCatalog) withChannelDefaults(s spec.ChannelSpec) spec.ChannelSpec {
-	s.Kind = cmp.Or(s.Kind, spec.Queue)
-	s.AMQP = nil
-	if s.Kind == spec.Queue {
-		s.Mode = cmp.Or(s.Mode, spec.Standard)
-	}
-	defaults := d.Defaults[s.Kind+s.Mode]
-	defaults.Paused = nil
-	s.Policy = s.Policy.Or(defaults)
-	return s
+	class := s.Class()
+	whole := spec.ChannelSpec{Kind: class.Kind, Mode: class.Mode, Type: s.Type, Policy: d.WithDefaults(s)}
+	whole.Policy.Paused = s.Policy.Paused
+	return whole
 }
 
 // linkName returns the name by which configuration plans identify a link. The name depends on the type of the source

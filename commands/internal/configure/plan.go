@@ -104,7 +104,7 @@ func (d currentCatalog) plan(before appliedConfig, c spec.Configuration, prune b
 	changes = []spec.Change{}
 	governed = d.withPolicies(before, c, prune)
 	live, wanted := d.declaredItems(d.Configuration), d.declaredItems(governed)
-	blanks := map[spec.ChannelSpec]spec.Settings{}
+	blanks := map[spec.ChannelClass]spec.Settings{}
 	for it, to := range wanted {
 		change := spec.Change{Action: spec.ActionChange, Kind: it.Kind, Name: it.Name}
 		from, exists := live[it]
@@ -115,11 +115,11 @@ func (d currentCatalog) plan(before appliedConfig, c spec.Configuration, prune b
 				from = spec.PointSettings{}.Settings()
 			}
 			if it.Kind == kindChannel {
-				s := spec.ChannelSpec{Kind: c.Channels[it.Name].Kind, Mode: c.Channels[it.Name].Mode}
-				if blanks[s] == nil {
-					blanks[s] = d.newChannelBaseline(s)
+				s := c.Channels[it.Name]
+				if blanks[s.Class()] == nil {
+					blanks[s.Class()] = d.newChannelBaseline(s)
 				}
-				from = blanks[s]
+				from = blanks[s.Class()]
 			}
 		}
 		change.Settings = slices.DeleteFunc(from.Until(to), func(s spec.SettingChange) bool { return d.isNoChange(s, c) })
@@ -195,7 +195,7 @@ func (d currentCatalog) unmanagedLinks(before appliedConfig, c, governed spec.Co
 
 // newChannelBaseline returns the baseline against which a new channel is diffed, so that the plan lists only non-default settings.
 func (d currentCatalog) newChannelBaseline(s spec.ChannelSpec) spec.Settings {
-	settings := spec.SettingsOf(d.withChannelDefaults(s))
+	settings := spec.SettingsOf(d.withChannelDefaults(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode, AMQP: s.AMQP}))
 	settings["kind"] = `"queue"`
 	if settings["mode"] != "" {
 		settings["mode"] = `"standard"`

@@ -131,7 +131,7 @@ func (g policyResolver) switchPolicies(name string, s spec.ChannelSpec, from, to
 	if was.Policy == "" && is.Policy == "" {
 		return s
 	}
-	defaults := g.withChannelDefaults(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}).Policy
+	defaults := g.withChannelDefaults(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode, AMQP: s.AMQP}).Policy
 	s.Policy = is.Settings.Or(defaults).Without(was.Settings.Or(defaults)).Or(s.Policy)
 	if was.PolicyArguments != is.PolicyArguments {
 		s.AMQP = new(*s.AMQP)
@@ -228,6 +228,17 @@ func (c *planExecutor) policyChange(name string) (catalog.Change, error) {
 	return catalog.AlterAMQPChannel{AlterChannel: alter, PolicyArguments: a.PolicyArguments}, err
 }
 
+// keepRetries names the retry settings of each existing queue that joins a virtual host, where other defaults apply.
+func (d currentCatalog) keepRetries(channels map[string]spec.ChannelSpec) {
+	for name, s := range channels {
+		if live, exists := d.Channels[name]; exists && live.AMQP == nil && s.AMQP != nil {
+			has := d.WithDefaults(live)
+			s.Policy = s.Policy.Or(spec.PolicyPatch{MaxDeliveries: has.MaxDeliveries, Retry: has.Retry})
+			channels[name] = s
+		}
+	}
+}
+
 // Amend calls edit with the current configuration, and applies the partial configuration that it returns, in one
 // transaction. This counts as a manual change, not as an applied configuration file. Amend uses only the request's
 // Reader, Actor and Force fields.
@@ -242,6 +253,7 @@ func Amend(ctx context.Context, d catalog.Declarations, how Request, edit func(s
 			return err
 		}
 		now := currentCatalog{stored}
+		now.keepRetries(to.Channels)
 		changes, wanted := now.plan(appliedConfig{}, to, false)
 		if err := now.newExecutor(tx, d, wanted, how).applyChanges(ctx, changes); err != nil {
 			return err

@@ -198,11 +198,27 @@ function read(text: string, type?: string): unknown {
   }
 }
 
+/** The units of time, by how their names begin. */
+const UNIT_SECONDS: Record<string, number> = { w: 604_800, d: 86_400, h: 3600, m: 60, s: 1, ms: 1e-3, mil: 1e-3 }
+
+/** Reads a duration such as 1h30m or "2 days", without its fractions of a millisecond. */
+function seconds(text: string): number {
+  const parts = [...text.toLowerCase().matchAll(/([\d.]+) *(ms|mil|[wdhms])/g)]
+  return parts.reduce((sum, [, n, unit = '']) => sum + Number(n) * (UNIT_SECONDS[unit] ?? 0), 0)
+}
+
+/** Adds what the broker changes by itself: a base delay that comes alone raises a lower maximum. */
+function withRaisedMaxDelay(policy: object | undefined, changes: Changes): Changes {
+  const base = changes['retry.baseDelay'] ?? ''
+  return seconds(base) > seconds(write(settingOf(policy, 'retry.maxDelay'))) ? { 'retry.maxDelay': base, ...changes } : changes
+}
+
 /** The declaration of a channel with changed settings. */
 export function specOf({ kind, mode, type, policy }: Schemas['Channel'], changes: Changes): Schemas['ChannelSpec'] {
   const merge = (old: unknown, change: unknown) =>
     typeof change === 'object' && !Array.isArray(change) ? { ...(old as object), ...change } : change
-  const changed = Object.entries(patchOf(changes)).map(([name, change]) => [name, merge(settingOf(policy, name), change)])
+  const patch = patchOf(withRaisedMaxDelay(policy, changes))
+  const changed = Object.entries(patch).map(([name, change]) => [name, merge(settingOf(policy, name), change)])
   return { kind, mode, type, policy: { ...policy, ...Object.fromEntries(changed) } }
 }
 

@@ -21,9 +21,10 @@ import (
 	"leat/eventstore/domain"
 )
 
+// torturePolicy has few attempts, so that the faults make some messages run out of them.
 func torturePolicy() api.PolicyPatch {
 	lease, base, longest := api.Duration(callWithin), api.Duration(20*time.Millisecond), api.Duration(200*time.Millisecond)
-	return api.PolicyPatch{Lease: &lease, Retry: api.RetryPatch{BaseDelay: &base, MaxDelay: &longest}}
+	return api.PolicyPatch{Lease: &lease, MaxDeliveries: new(5), Retry: api.RetryPatch{BaseDelay: &base, MaxDelay: &longest}}
 }
 
 // exchangeTargets has the channels that each exchange links to.
