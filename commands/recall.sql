@@ -6,7 +6,7 @@
 -- or else the id. A message whose own event has left the log has no origin.
 create function leat_core.recalled(r leat.republishes, upto bigint, most integer, ids bigint[])
 returns table (place bigint, id bigint, origin bigint, key text, headers jsonb, priority smallint, acked_by text, acked_at timestamptz, bytes integer,
-    wanted boolean)
+    due_at timestamptz, expires_at timestamptz, wanted boolean)
 language plpgsql stable set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
 declare
@@ -36,7 +36,7 @@ begin
         ) m;
     end if;
     return query
-    select c.place, c.id, a.origin, a.key, a.headers, a.priority, c.actor, c.at, a.bytes,
+    select c.place, c.id, a.origin, a.key, a.headers, a.priority, c.actor, c.at, a.bytes, a.due_at, a.expires_at,
         (regex is null or a.id is null or coalesce('.' || nullif(a.key, ''), '') ~ regex)
             and (r.acked_by is not null or a.id is null or a.position between r.from_position and r.to_position
                 and (r.since is null or a.at >= r.since) and (r.until is null or a.at < r.until))

@@ -159,8 +159,8 @@ const (
 )
 
 // Republish publishes again the messages that a channel had in a range of the past. The new
-// messages have the payloads, origins, headers, keys and priorities of the old ones, but
-// not their times. They come in the old order, and follow the links of the target, unless SkipLinks is set. Nothing
+// messages have the payloads, origins, headers, keys and priorities of the old ones. Of their times, they keep
+// only a due time that is still ahead, and its expiry. They come in the old order, and follow the links of the target, unless SkipLinks is set. Nothing
 // detects duplicates: a range that is published twice is in the target twice. With AckedBy, the order is that of the acks.
 //
 // AckedBy, IDs, Again and SkipRecalled make it a recall. A recall copies no message into a queue in which it still waits,

@@ -176,6 +176,7 @@ declare
     entry         leat.channels;
     page          record;
     reach         record;
+    times         record;
     queue         record;
     w             leat.written;
     recall_header jsonb := case when r.again then jsonb_build_object('leat-recall', r.id::text) else '{}' end;
@@ -218,6 +219,8 @@ begin
         array_agg(m.key) filter (where m.bytes is not null) as keys,
         array_agg(nullif(coalesce(m.headers - 'leat-recall' || recall_header, recall_header), '{}')) filter (where m.bytes is not null) as headers,
         array_agg(m.priority) filter (where m.bytes is not null) as priorities,
+        array_agg(m.due_at) filter (where m.bytes is not null) as due_ats,
+        array_agg(m.expires_at) filter (where m.bytes is not null) as expires_ats,
         array_agg(m.waits_in) filter (where m.bytes is not null) as waits_in,
         array_agg(m.bytes) filter (where m.bytes is not null) as sizes,
         jsonb_agg(jsonb_build_object('id', m.id, 'routingKey', m.key, 'ackedBy', m.acked_by, 'ackedAt', m.acked_at, 'recalled', m.verdict = 'recalled'))
@@ -225,7 +228,8 @@ begin
     into page
     from (
         with listed as materialized (
-            select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.acked_by, m.acked_at, m.bytes, m.ordinality as turn, v.verdict, p.waits_in,
+            select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.due_at, m.expires_at, m.acked_by, m.acked_at, m.bytes,
+                m.ordinality as turn, v.verdict, p.waits_in,
                 m.wanted and (v.verdict is null or v.verdict = 'recalled' and r.skip_recalled is null) as wanted
             from leat_core.republished(r, upto, size, ids) with ordinality m
             cross join lateral (
@@ -240,7 +244,7 @@ begin
         ), unsized as materialized (
             select array_agg(l.turn) as turns, array_agg(l.origin) as origins from listed l where l.wanted and l.bytes is null
         ), sized as (
-            select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.acked_by, m.acked_at, m.turn, m.wanted, m.verdict, m.waits_in,
+            select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.due_at, m.expires_at, m.acked_by, m.acked_at, m.turn, m.wanted, m.verdict, m.waits_in,
                 case when m.wanted then coalesce(m.bytes, o.bytes) end as bytes -- null for an erased message
             from listed m
             full join ( -- a full join prevents a nested loop plan
@@ -260,9 +264,11 @@ begin
             raise exception 'The recall has found no room in %, or in a queue that is linked to it. It goes on only while consumers make room.', to_json(entry.name)
                 using errcode = 'LE092';
         end if;
+        times := leat_core.times_ahead(r, page.ids, page.due_ats, page.expires_ats);
         w := leat_core.write_messages(entry.id, false, page.keys, null, array_fill(r.actor, array[page.kept::integer]),
             leat_core.readdress_republished((select c from leat.channels c where c.id = r.source_id), entry, page.origins, page.keys, page.headers),
-            priorities => page.priorities, requests => array_fill(1, array[page.kept::integer]), timeout_ms => timeout_ms,
+            priorities => page.priorities, due_ats => times.due_ats, expires_ats => times.expires_ats,
+            requests => array_fill(1, array[page.kept::integer]), timeout_ms => timeout_ms,
             msg_indexes => reach.msg_indexes, channels => coalesce(reach.channels, '{}'), keys => reach.keys,
             cause => 'republish', source => r.source_id, parents => page.ids, origins => page.origins);
         if 'stored' <> any (w.statuses) then
@@ -302,6 +308,61 @@ begin
     end if;
     selected := case when listing is not null then page.ids end;
     described := page.described;
+end
+$$;
+
+-- Takes the times with which messages came into their channel, and returns those that their copies keep: a due time that is still
+-- ahead, as it was last rescheduled, and an expiry after it. Both arrays are null if every message is due.
+create function leat_core.times_ahead(r leat.republishes, ids bigint[], inout due_ats timestamptz[], inout expires_ats timestamptz[])
+language plpgsql stable as $$ -- runs under its callers' settings
+declare
+    now_  timestamptz := clock_timestamp();
+    moved jsonb;
+    ahead boolean;
+begin
+    if r.acked_by is not null then -- a message that was acked has been due
+        due_ats := null;
+    elsif exists (select from leat.channels c where c.id = r.source_id and c.kind = 'queue') then
+        moved := leat_core.rescheduled(r.source_id, ids);
+    end if;
+    if moved is not null or now_ < any (due_ats) then
+        select array_agg(m.due order by m.n), array_agg(case when m.expiry > m.due then m.expiry end order by m.n), count(m.due) > 0
+        into due_ats, expires_ats, ahead
+        from (
+            select u.n, u.expiry, nullif(greatest(coalesce((moved ->> u.id::text)::timestamptz, u.due), now_), now_) as due
+            from unnest(ids, due_ats, expires_ats) with ordinality u (id, due, expiry, n)
+        ) m;
+    end if;
+    if ahead is not true then
+        due_ats := null;
+        expires_ats := null;
+    end if;
+end
+$$;
+
+-- Returns the last due time that leat_core.change_waiting has given to each of these messages, by id, or null if there is none. It may
+-- add neighbouring messages. Such an event has one message and no data. The index events_late has it, unless it is close to its message.
+create function leat_core.rescheduled(queue integer, ids bigint[]) returns jsonb
+language plpgsql stable as $$ -- runs under its callers' settings
+declare
+    near int8multirange := (select range_agg(int8range(i.id, i.id + 16384)) from unnest(ids) i (id));
+begin
+    return (
+        select jsonb_object_agg(a.id, a.due_at order by a.position)
+        from leat_core.walk(format($q$
+            select e.message_ids[1], e.position, e.due_at
+            from unnest($3) r (range)
+            cross join lateral (
+                select e.* from leat_core.events_in($1, $2) e
+                where e.channel_id = %1$s and e.message_ids is not null and e.position > lower(r.range) and e.position < upper(r.range)
+                union all
+                select e.* from leat_core.events_in($1, $2) e
+                where e.channel_id = %1$s and e.message_ids is not null and leat_core.spread(e.position, e.message_ids, e.message_ranges) = 0
+                  and e.message_ids[1] between lower(r.range) and upper(r.range) - 16384
+                offset 0
+            ) e
+            where e.kind = 'message.altered' and e.data is null
+        $q$, queue), leat_core.parts(lower(near)), near) a (id bigint, position bigint, due_at timestamptz));
 end
 $$;
 
@@ -358,7 +419,7 @@ $$;
 -- positions otherwise. A row that is not wanted only advances the search. bytes is null where it takes another lookup.
 create function leat_core.republished(r leat.republishes, upto bigint, most integer, ids bigint[])
 returns table (place bigint, id bigint, origin bigint, key text, headers jsonb, priority smallint, acked_by text, acked_at timestamptz, bytes integer,
-    wanted boolean)
+    due_at timestamptz, expires_at timestamptz, wanted boolean)
 language plpgsql stable set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
 declare
@@ -388,7 +449,8 @@ begin
         return query select * from leat_core.recalled(r, upto, most, ids);
     elsif r.by_offset then
         return query
-        select m.stream_offset, m.message_id, m.origin_id, m.routing_key, m.headers, null::smallint, null::text, null::timestamptz, null::integer, true
+        select m.stream_offset, m.message_id, m.origin_id, m.routing_key, m.headers, null::smallint, null::text, null::timestamptz, null::integer,
+            null::timestamptz, null::timestamptz, true
         from leat_core.stream_messages(r.source_id, r.next, (upto - r.next + 1)::integer) m
         where (m.stream_offset > r.next or m.message_id > r.after_id)
           and (regex is null or coalesce('.' || nullif(m.routing_key, ''), '') ~ regex)
@@ -396,7 +458,7 @@ begin
         limit most;
     else
         return query
-        select e.position, m.id, m.origin, m.key, m.headers, e.priority, null::text, null::timestamptz, octet_length(e.payload), true
+        select e.position, m.id, m.origin, m.key, m.headers, e.priority, null::text, null::timestamptz, octet_length(e.payload), e.due_at, e.expires_at, true
         from leat.events e
         cross join lateral (
             select e.position as id, e.position as origin, e.routing_key as key, null::jsonb as headers

@@ -3,6 +3,7 @@ package commands_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -65,6 +66,49 @@ func TestRepublish(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Undoing a purge must not send next week's reminders today.
+func TestRepublishKeepsDueTimes(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	times := func(queue string) []string {
+		return texts(t, b.pool, `
+			select concat_ws(' ', routing_key, round(extract(epoch from case when state = 'delayed' then due_at end - now()) / 3600),
+				round(extract(epoch from expires_at - now()) / 3600))
+			from leat.queue_messages where channel = $1 order by routing_key`, queue)
+	}
+	b.declare("q", spec.FIFO, commands.PolicyPatch{})
+	b.declare("copies", spec.Standard, commands.PolicyPatch{})
+	b.stream("stream", commands.PolicyPatch{})
+	b.link("q", "copies", spec.Match{})
+	b.link("q", "stream", spec.Match{})
+	ids := b.publish("q",
+		commands.Message{RoutingKey: "a", TTL: time.Hour},
+		commands.Message{RoutingKey: "b", Delay: 5 * time.Hour, TTL: 7 * time.Hour},
+		commands.Message{RoutingKey: "c", Delay: 5 * time.Hour, TTL: 7 * time.Hour},
+		commands.Message{RoutingKey: "d"},
+		commands.Message{RoutingKey: "e", Delay: 5 * time.Hour})
+	reschedule := func(id domain.MessageID, delay time.Duration) {
+		_, err := b.AlterMessage(ctx, "ann", "q", id, commands.MessagePatch{Delay: &delay})
+		require.NoError(t, err)
+	}
+	reschedule(ids[2], 0)
+	reschedule(ids[3], 2*time.Hour)
+	reschedule(ids[4], 3*time.Hour)
+	b.execute(`select setval('leat.position_seq', nextval('leat.position_seq') + 20000)`) // another index has events that are far from their message
+	reschedule(ids[4], 9*time.Hour)
+	b.execute(`select leat_core.purge_queue(c.id, 'ann') from leat.channels c where c.kind = 'queue'`)
+
+	want := []string{"a", "b 5 7", "c", "d 2", "e 9"}
+	b.republish(commands.RepublishRequest{Source: "q", Target: "q", IDs: ids})
+	require.Equal(t, want, times("q"))
+	require.Equal(t, want, times("copies"))
+
+	b.declare("all", spec.Standard, commands.PolicyPatch{MessageTTL: new(time.Hour)})
+	b.republish(commands.RepublishRequest{Source: "copies", Target: "all"})
+	require.Equal(t, []string{"a 1", "a 1", "b 5 6", "b 5 6", "c 1", "c 5 6", "d 1", "d 2 3", "e 5 6", "e 9 10"}, slices.Sorted(slices.Values(times("all"))))
+	b.verify()
 }
 
 // declareAny makes a queue of a mode, or a stream.

@@ -7,7 +7,7 @@
 -- cannot have: the messages are in a queue, or are ancestors of such messages.
 create function leat_core.arrivals(channel integer, ids bigint[], retained boolean default false)
 returns table (id bigint, origin bigint, key text, headers jsonb, priority smallint, "position" bigint, at timestamptz, bytes integer,
-    channel_id integer, parent bigint, failed boolean, routed bigint)
+    channel_id integer, parent bigint, failed boolean, routed bigint, due_at timestamptz, expires_at timestamptz)
 language plpgsql stable rows 1000 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
 set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
@@ -22,7 +22,7 @@ begin
     end if;
     return query
     select e.position, e.position, e.routing_key, null::jsonb, e.priority, e.position, e.at, octet_length(e.payload),
-        e.channel_id, (e.data ->> 'corrects')::bigint, e.data ? 'corrects', null::bigint
+        e.channel_id, (e.data ->> 'corrects')::bigint, e.data ? 'corrects', null::bigint, e.due_at, e.expires_at
     from leat.events e
     where e.position = any ((select ids)::bigint[]) -- the subquery keeps the planner from estimating each id
       and (e.position between ids[1] and ids[cardinality(ids)] or e.position < 0) -- prunes partitions, as in leat_core.events_in
@@ -54,7 +54,7 @@ begin
             ) b (e));
         return query
         select i.id, i.origin, coalesce(e.routing_key, i.key), e.headers, e.priority, e.position, e.at, null::integer,
-            e.channel_id, coalesce(i.parent::bigint, i.origin), e.failed, e.routed
+            e.channel_id, coalesce(i.parent::bigint, i.origin), e.failed, e.routed, e.due_at, e.expires_at
         from (
             select b.*, (b.data ->> 'from')::bigint as routed, case when channel is null then (
                 select c.data ->> 'cause' in ('dead_letter', 'redrive') from leat_core.event((b.data ->> 'from')::bigint) c) end as failed

@@ -26,7 +26,8 @@ type PastFilter struct {
 	Pattern              eventstore.Pattern // routing key pattern
 }
 
-// PastMessage is a message as it came into its channel. It has no payload if it is gone.
+// PastMessage is a message as it came into its channel, but with the due time to which it was last rescheduled. It has no
+// payload if it is gone.
 type PastMessage struct {
 	record.Message
 	Position domain.Position // position of the message's event
@@ -44,6 +45,10 @@ func PastMessages(ctx context.Context, log *history.Log, f PastFilter, visit fun
 		if to == 0 {
 			from, to = all.Low, all.High
 		}
+		dueTimes, err := rescheduled(a, f.Channel, max(from, last.position))
+		if err != nil {
+			return err
+		}
 		return a.Files.Arrivals([]string{f.Channel}, max(from, last.position), to, func(w *wire.Event) (bool, error) {
 			e := record.FromWire(w)
 			d := record.ArrivalDataOf(e)
@@ -59,6 +64,7 @@ func PastMessages(ctx context.Context, log *history.Log, f PastFilter, visit fun
 					return false, err
 				}
 				m.Gone = m.Payload == nil
+				m.DueAt = cmp.Or(dueTimes[b.ID], m.DueAt)
 				last = searchHit{position: e.Position, id: b.ID}
 				if err := visit(&m); err != nil {
 					return false, err
@@ -68,6 +74,21 @@ func PastMessages(ctx context.Context, log *history.Log, f PastFilter, visit fun
 		})
 	})
 	return from, to, stmt.Wrap(err, "read the messages of %s", f.Channel)
+}
+
+// rescheduled returns the last due time of each message of a queue that was rescheduled from a position on. Like
+// leat_core.rescheduled, it leaves out snoozes and the ends of backoffs, whose events have data.
+func rescheduled(a *history.Archive, queue string, from domain.Position) (map[domain.MessageID]*time.Time, error) {
+	dueTimes := map[domain.MessageID]*time.Time{}
+	if c, err := a.Files.Channel(queue, a.End); err != nil || c.Kind != spec.Queue && c.Kind != "" {
+		return nil, err
+	}
+	return dueTimes, a.Files.Scan(from, a.End, false, time.Time{}, time.Time{}, []domain.Kind{eventstore.MessageAltered}, "", func(e *wire.Event) (bool, error) {
+		if e.Kind == string(eventstore.MessageAltered) && e.Channel == queue && len(e.Data) == 0 && len(e.Messages) == 1 && e.DueAt != nil {
+			dueTimes[e.Messages[0]] = new(*e.DueAt)
+		}
+		return true, nil
+	})
 }
 
 func rangeForPastFilter(a *history.Archive, f *PastFilter) (all history.Range, err error) {

@@ -231,6 +231,9 @@ func (r *archivedRepublish) add(m *queries.PastMessage) error {
 			message.Priority = min(m.Priority, max(r.target.Policy.MaxPriority, 9))
 		}
 	}
+	if r.target.Kind != spec.Stream {
+		message.DeliverAt, message.ExpiresAt = m.DueAt, m.ExpiresAt
+	}
 	if r.logComparison.Same {
 		message.CausedBy = []domain.MessageID{m.ID}
 	} else if r.foreignLogID != "" {
@@ -251,6 +254,18 @@ func (r *archivedRepublish) add(m *queries.PastMessage) error {
 	return nil
 }
 
+// keepTimesAhead leaves messages only a due time that is still ahead, and an expiry after it.
+func keepTimesAhead(messages []api.Message, now time.Time) {
+	for i := range messages {
+		m := &messages[i]
+		if m.DeliverAt == nil || !m.DeliverAt.After(now) {
+			m.DeliverAt, m.ExpiresAt = nil, nil
+		} else if m.ExpiresAt != nil && m.ExpiresAt.Sub(*m.DeliverAt) < time.Millisecond { // a broker would refuse it
+			m.ExpiresAt = nil
+		}
+	}
+}
+
 // flush publishes the batch when the rate allows it.
 func (r *archivedRepublish) flush() (err error) {
 	if len(r.batch) == 0 {
@@ -264,6 +279,7 @@ func (r *archivedRepublish) flush() (err error) {
 				return r.ctx().Err()
 			}
 		}
+		keepTimesAhead(r.batch, time.Now())
 		r.inFlight = true
 		if response, err = r.broker.PublishBatch(r.ctx(), r.request.Target, client.Batch{Messages: r.batch}); err != nil {
 			return err
