@@ -56,6 +56,45 @@ func TestG2DedupIDSurvivesARebuild(t *testing.T) {
 	b.verify()
 }
 
+// A publish that no link has taken is repeated once the link exists, and must then be stored.
+func TestUnroutableMessageKeepsNoDedupID(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.exchange("x", spec.Topic)
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	paid, sent := commands.Message{RoutingKey: "paid", DedupID: "1"}, commands.Message{RoutingKey: "sent", DedupID: "2"}
+	duplicates := func(messages ...commands.Message) (are []bool) {
+		result, err := b.Publish(ctx, commands.PublishRequest{Channel: "x", Messages: messages})
+		require.NoError(t, err)
+		for _, m := range result.Messages {
+			are = append(are, m.Duplicate)
+		}
+		return are
+	}
+	held := func() []string { return texts(t, b.pool, `select dedup_id from leat.dedup order by 1`) }
+	require.Equal(t, []bool{false, false}, duplicates(paid, paid))
+	b.execute(`select leat.publish('x', '1', 'sent', dedup_id => '2')`)
+	require.Empty(t, held())
+
+	link := b.link("x", "q", topic("paid"))
+	require.Equal(t, []bool{false, false, true}, duplicates(sent, paid, paid))
+	require.Empty(t, texts(t, b.pool, `select v::text from leat_core.verify_dedup() v`))
+	b.execute(`delete from leat.dedup; select leat_core.rebuild_dedup()`)
+	require.Equal(t, []string{"1"}, held())
+
+	b.execute(`select leat.delete_link($1)`, link.ID)
+	require.Equal(t, []bool{true, false}, duplicates(paid, sent), "the ID of a stored message outlasts its link")
+	b.link("x", "q", topic("#"))
+	require.Equal(t, []bool{true, false}, duplicates(paid, sent))
+	require.Equal(t, "ready:2", b.states("q"))
+
+	b.execute(`
+		insert into leat.events (kind, channel_id, routing_key, payload, data) -- as earlier releases have logged an unroutable message
+		values ('message.published', (leat_core.live_channel('x')).id, 'lost', '', '{"dedupId": "3"}');
+		select leat_core.rebuild_dedup()`)
+	require.Equal(t, []string{"1", "2", "3"}, held())
+}
+
 // A message whose original is refused in the same write is neither a duplicate nor a conflict. The broker tries it again, and a
 // caller's own transaction gets an error for it.
 func TestDuplicateOfARefusedMessage(t *testing.T) {

@@ -72,6 +72,40 @@ begin
 end
 $$;
 
+-- Does what leat_core.deduplicate does, for an exchange. A message that no link takes does not use up its dedup id, so that a retry
+-- can still be stored, and its event says so for a rebuild. It is a duplicate all the same if an earlier message holds that id.
+create function leat_core.deduplicate_routed(
+    entry leat.channels, now_ timestamptz, wait boolean, dedup_ids text[], keys text[], payloads bytea[], content_types text[],
+    headers jsonb[], r leat.routing, inout ids bigint[], inout statuses leat.write_status[], inout extras jsonb[]
+)
+language plpgsql as $$
+#variable_conflict use_variable
+declare
+    answers jsonb[] := leat_core.dedup_results(cardinality(ids), r.targets, entry.id, r.msg_indexes, r.channels);
+    place   integer;
+    step    record;
+begin
+    if array_position(answers, null) is not null then
+        for place in
+            select u.n from unnest(array_positions(answers, null)) u (n)
+            where dedup_ids[u.n] is not null and not exists (
+                select from leat.dedup d
+                where d.channel_id = entry.id and d.dedup_id = dedup_ids[u.n] and coalesce(d.expires_at > now_, false)
+                for key share skip locked) -- keeps the sweeper away
+        loop
+            dedup_ids[place] := null;
+            extras[place] := coalesce(extras[place], '{}') || '{"unroutable": true}';
+        end loop;
+        if array_remove(dedup_ids, null) = '{}' then
+            return;
+        end if;
+    end if;
+    step := leat_core.deduplicate(entry, now_, wait, dedup_ids, keys, payloads, content_types, headers, answers, ids, statuses);
+    ids := step.ids;
+    statuses := step.statuses;
+end
+$$;
+
 -- Deletes the rows that leat_core.deduplicate has inserted for messages that are not stored after all, whatever the reason.
 -- Otherwise a retry would be confirmed as the duplicate of a message that does not exist. The statuses are final. drawn has
 -- the ids that the write drew, so the row of an earlier original stays.

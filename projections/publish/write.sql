@@ -166,11 +166,16 @@ begin
                 dedup_ids := leat_core.mask_dedup(channel, now_, dedup_ids);
             end if;
             drawn := ids;
-            step := leat_core.deduplicate(entry, now_, wait, dedup_ids, routing_keys, payloads, content_types, headers,
-                case
-                    when single_target is not null then array_fill(leat_core.dedup_result(target.name), array[size])
-                    when r.names is not null then leat_core.dedup_results(size, r.targets, channel, r.msg_indexes, r.channels) end,
-                ids, statuses);
+            if single_target is null and entry.kind = 'exchange' then
+                step := leat_core.deduplicate_routed(entry, now_, wait, dedup_ids, routing_keys, payloads, content_types, headers, r, ids, statuses, extras);
+                extras := step.extras;
+            else
+                step := leat_core.deduplicate(entry, now_, wait, dedup_ids, routing_keys, payloads, content_types, headers,
+                    case
+                        when single_target is not null then array_fill(leat_core.dedup_result(target.name), array[size])
+                        when r.names is not null then leat_core.dedup_results(size, r.targets, channel, r.msg_indexes, r.channels) end,
+                    ids, statuses);
+            end if;
             ids := step.ids;
             statuses := step.statuses;
         end if;

@@ -41,7 +41,7 @@ begin
             case when e.at < w.at + interval '1 min' then e.at + w.previous end as otherwise
         from leat_core.walk($q$
             select e.position, e.channel_id, e.at, e.data ->> 'dedupId' from leat_core.events_in($1, $2) e
-            where e.kind = 'message.published' and e.data ? 'dedupId'
+            where e.kind = 'message.published' and e.data ? 'dedupId' and not e.data ? 'unroutable'
         $q$, leat_core.parts()) e (position bigint, channel_id integer, at timestamptz, dedup_id text)
         join leat.channels c on c.id = e.channel_id and c.deleted_at is null
         left join windows w on w.channel_id = e.channel_id and w.positions @> e.position
