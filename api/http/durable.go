@@ -16,7 +16,7 @@ import (
 func (s *server) durableRoutes() []route {
 	of := func(method string, need access.Right, op operation) route {
 		op.ignoresUnknownQuery = true
-		return route{method, durable.Root + "{name}", need, s.serveDurable, op}
+		return route{method, durable.Root + "{name}", need, withoutMessageHeaders(s.serveDurable), op}
 	}
 	routes := []route{
 		of(put, access.Configure, operation{}),

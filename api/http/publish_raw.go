@@ -133,7 +133,7 @@ func messageHeaders(given http.Header) (json.RawMessage, error) {
 		case own && key != "":
 		case strings.HasPrefix(lower, "ce-"), lower == "traceparent", lower == "tracestate":
 			key = lower
-		case strings.HasPrefix(lower, "leat-") && !isKnownLeatHeader(lower):
+		case strings.HasPrefix(lower, "leat-") && lower != "leat-client" && lower != "leat-log" && fieldOfHeader(name) == "":
 			e := domain.NewError(domain.UnknownField, "is not a header here; the headers of the message itself begin with Leat-Header-")
 			e.Field = name
 			return nil, e
@@ -158,13 +158,43 @@ func messageHeaders(given http.Header) (json.RawMessage, error) {
 	return json.Marshal(headers)
 }
 
-func isKnownLeatHeader(lower string) bool {
-	for _, f := range rawMessageFields {
-		if strings.EqualFold(f.header, lower) {
-			return true
+// rejectMessageHeaders rejects the headers that describe a raw message, in a request that would not apply them.
+func rejectMessageHeaders(given http.Header) error {
+	for name := range given {
+		if !strings.HasPrefix(name, "Leat-") {
+			continue
+		}
+		if field := fieldOfHeader(name); field != "" {
+			e := domain.NewError(domain.UnknownField,
+				"is a header for publishing a raw body, and does not apply to this request. In JSON, a message has the field %s", field)
+			e.Field = name
+			return e
 		}
 	}
-	return lower == "leat-client" || lower == "leat-log"
+	return nil
+}
+
+// withoutMessageHeaders guards a route that publishes, but takes no raw message.
+func withoutMessageHeaders(handle func(*call) error) func(*call) error {
+	return func(c *call) error {
+		if err := rejectMessageHeaders(c.r.Header); err != nil {
+			return err
+		}
+		return handle(c)
+	}
+}
+
+// fieldOfHeader returns the field of a raw message that a header sets, or "".
+func fieldOfHeader(name string) string {
+	if n := len(messageHeaderPrefix); len(name) > n && strings.EqualFold(name[:n], messageHeaderPrefix) {
+		return "headers"
+	}
+	for _, f := range rawMessageFields {
+		if strings.EqualFold(f.header, name) {
+			return f.field
+		}
+	}
+	return ""
 }
 
 // parseNDJSONBody reads NDJSON, with one message in each line. It skips blank lines.

@@ -37,7 +37,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{methodDelete, "/v1/links/{id}", access.SignedIn, s.deleteLink, deleteLinkDoc},
 
 		{post, "/v1/channels/{name}/messages", entry.Publish.Target(), s.publish, publishDoc},
-		{post, "/v1/transactions", access.SignedIn, s.transact, transactDoc},
+		{post, "/v1/transactions", access.SignedIn, withoutMessageHeaders(s.transact), transactDoc},
 
 		{post, "/v1/queues/{name}/poll", access.Consume, s.poll, pollDoc},
 		{get, "/v1/queues/{name}/consume", access.Consume, s.consume, consumeDoc},
@@ -57,7 +57,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/queues/{name}/dead-letters", access.Recover | access.Read, s.logRead(s.listDeadLetters), listDeadLettersDoc},
 		{post, "/v1/queues/{name}/dead-letters/recover", access.Recover, s.untilRevoked(s.recoverDeadLetters), recoverDeadLettersDoc},
 		{post, "/v1/queues/{name}/dead-letters/return", access.Recover, s.untilRevoked(s.returnDeadLetters), returnDeadLettersDoc},
-		{post, "/v1/queues/{name}/dead-letters/{id}/correct", access.Recover, s.correctDeadLetter, correctDeadLetterDoc},
+		{post, "/v1/queues/{name}/dead-letters/{id}/correct", access.Recover, withoutMessageHeaders(s.correctDeadLetter), correctDeadLetterDoc},
 		{post, "/v1/queues/{name}/dead-letters/purge", access.Recover, s.untilRevoked(s.purgeDeadLetters), purgeDeadLettersDoc},
 
 		{get, "/v1/streams/{name}/messages", access.Consume | access.Read, s.streamRead(s.readStream), readStreamDoc},
@@ -88,11 +88,11 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{post, "/v1/mirrors/{name}/skip", access.Operate, s.skipMirror, skipMirrorDoc},
 
 		{get, "/v1/schedules", access.SignedIn, s.listSchedules, listSchedulesDoc},
-		{put, "/v1/schedules/{schedule}", access.SignedIn, s.declareSchedule, declareScheduleDoc},
+		{put, "/v1/schedules/{schedule}", access.SignedIn, withoutMessageHeaders(s.declareSchedule), declareScheduleDoc},
 		{get, "/v1/schedules/{schedule}", access.SignedIn, s.getSchedule, getScheduleDoc},
 		{patch, "/v1/schedules/{schedule}", access.SignedIn, s.alterSchedule, alterScheduleDoc},
 		{methodDelete, "/v1/schedules/{schedule}", access.SignedIn, s.deleteSchedule, deleteScheduleDoc},
-		{post, "/v1/schedules/{schedule}/run", access.SignedIn, s.runSchedule, runScheduleDoc},
+		{post, "/v1/schedules/{schedule}/run", access.SignedIn, withoutMessageHeaders(s.runSchedule), runScheduleDoc},
 
 		{get, "/v1/circuits", access.Recover | access.Read, s.listCircuits, listCircuitsDoc},
 		{post, "/v1/queues/{name}/circuits/open", access.Recover, s.openCircuit, openCircuitDoc},
@@ -112,7 +112,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 
 		{post, "/v1/erase", access.Operate, s.untilRevoked(s.erase), eraseDoc},
 
-		{post, "/v1/republishes", access.SignedIn, s.untilRevoked(s.republish), republishDoc},
+		{post, "/v1/republishes", access.SignedIn, withoutMessageHeaders(s.untilRevoked(s.republish)), republishDoc},
 		{get, "/v1/republishes", access.Read, s.listRepublishes, listRepublishesDoc},
 		{get, "/v1/republishes/{id}", access.SignedIn, s.getRepublish, getRepublishDoc},
 		{post, "/v1/republishes/{id}/resume", access.SignedIn, s.untilRevoked(s.resumeRepublish), resumeRepublishDoc},
