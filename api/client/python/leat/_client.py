@@ -38,7 +38,7 @@ class ConsumeOptions(TypedDict, total=False):
 
     prefetch: int | None
     lease: Duration | None
-    keys: Sequence[Key]
+    keys: Sequence[Key] | None
     exclusive: bool
     single: bool
     priority: int
@@ -380,7 +380,7 @@ class AsyncClient(EventStore, DeadLetters):
         concurrency: int = 1,
         prefetch: int | None = None,
         lease: Duration | None = None,
-        keys: Sequence[Key] = (),
+        keys: Sequence[Key] | None = None,
         exclusive: bool = False,
         single: bool = False,
         priority: int = 0,
@@ -400,7 +400,7 @@ class AsyncClient(EventStore, DeadLetters):
             are still handled one after another.
         :param prefetch: messages that the consumer may have in hand. Default: 20, or twice the concurrency.
         :param lease: of each message. Default: the lease of the queue.
-        :param keys: only messages with these routing keys.
+        :param keys: only messages with these routing keys. An empty list raises ValueError. Default: any key.
         :param exclusive: keep all other consumers away.
         :param single: get messages only when all single consumers that came earlier have left.
         :param priority: consumers with a higher one get messages first.
@@ -447,18 +447,22 @@ class AsyncClient(EventStore, DeadLetters):
         work: Work,
         prefetch: int | None = None,
         lease: Duration | None = None,
-        keys: Sequence[Key] = (),
+        keys: Sequence[Key] | None = None,
         exclusive: bool = False,
         single: bool = False,
         priority: int = 0,
         full_retry_batches: bool = False,
         isolate_retries: bool = False,
     ) -> None:
+        if keys is not None:
+            keys = [keys] if isinstance(keys, str | uuid.UUID) and keys else list(keys)
+            if not keys:
+                raise ValueError("keys must not be empty: leave it out to consume messages with any key")
         parameters = {
             "name": queue,
             "prefetch": prefetch or min(max(20, 2 * work.concurrency * (work.max_batch or 1)), 65_535),
             "lease": duration("lease", lease),
-            "routingKeys": [keys] if isinstance(keys, str | uuid.UUID) and keys else list(keys),
+            "routingKeys": keys,
             "exclusive": exclusive or None,
             "single": single or None,
             "priority": priority or None,
