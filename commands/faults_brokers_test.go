@@ -154,7 +154,7 @@ func TestManySweepersDoNotDeadlock_Long(t *testing.T) {
 			firstOfKeys = ids[:keys]
 		}
 		for i := range batch {
-			batch[i] = commands.Message{RoutingKey: fmt.Sprint("gone", i), TTL: 50 * time.Millisecond, Delay: time.Hour}
+			batch[i] = commands.Message{RoutingKey: fmt.Sprint("gone", i), TTL: 50 * time.Millisecond}
 		}
 		b.publish(mode, batch...)
 	}

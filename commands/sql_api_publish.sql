@@ -53,6 +53,8 @@ begin
                 then 'deliverAt must be at most 24 h ago and at most 10 years ahead'
             when expires_at not between clock_timestamp() and clock_timestamp() + interval '10 years'
                 then 'expiresAt must be in the future and at most 10 years ahead'
+            -- The margin catches a delay and a TTL of the same length that were added to two readings of the clock.
+            when expires_at < deliver_at + interval '1 millisecond' then 'expiresAt must be later than the time when the message is due'
             when mode = 'fifo' and priority <> 0 then 'priority must be 0 in a FIFO queue'
             when mode = 'stream' and priority <> 0 then 'priority cannot be given for a stream'
             when mode = 'stream' and deliver_at is not null then 'deliverAt cannot be given for a stream'
@@ -212,10 +214,6 @@ begin
         -- verbose mode.
         raise exception '%', case when count > 1 then format('message %s: ', invalid.index) else '' end || invalid.fault
             using errcode = 'LE003', column = split_part(invalid.fault, ' ', 1), constraint = invalid.index;
-    elsif deliver_ats is not null and expires_ats is not null then
-        if exists (select from unnest(deliver_ats, expires_ats) u (due, expiry) where leat_core.expires_undelivered(u.due, u.expiry)) then
-            raise notice 'A message expires before it is due, so no queue will deliver it.' using hint = 'expires_at has to be later than deliver_at.';
-        end if;
     end if;
 
     if caused_by is not null and headers is null then
@@ -279,9 +277,7 @@ begin
     if pg_typeof(payload) = any ('{text,json}'::regtype[]) and not starts_with(payload::text, E'\\x') then
         bytes := convert_to(payload::text, 'UTF8');
         select c.id, c.mode, c.max_priority into entry from leat.channels c where c.name = channel and c.deleted_at is null;
-        if found and leat_core.message_fault(entry.mode, entry.max_priority, bytes, routing_key, headers, content_type, priority, deliver_at, expires_at, dedup_id) is null
-            and not leat_core.expires_undelivered(deliver_at, expires_at) -- leat_core.publish_batch raises the notice
-        then
+        if found and leat_core.message_fault(entry.mode, entry.max_priority, bytes, routing_key, headers, content_type, priority, deliver_at, expires_at, dedup_id) is null then
             if caused_by is not null then
                 select c.headers, c.data into headers, data from leat_core.place_causes(caused_by, publish.headers) c;
             end if;

@@ -6,9 +6,9 @@ import (
 	"leat/api"
 )
 
-// OnWarning returns a client that passes the broker's warnings about publishes, cancellations, purges and recoveries to report,
+// OnWarning returns a client that passes the broker's warnings about cancellations, purges and recoveries to report,
 // instead of logging them with slog.Default(). Such a call has succeeded, but probably does not do what was meant: for example,
-// its message expires before it is due. Concurrent calls may run report concurrently.
+// a recovered message overtakes others of its key. Concurrent calls may run report concurrently.
 func (c *Client) OnWarning(report func(channel, warning string)) *Client {
 	other := *c
 	other.onWarning = report

@@ -147,8 +147,8 @@ func looksLikePublishRequest(data []byte) bool {
 	return err == nil && n > 0 || n > strict.MaxMessages
 }
 
-// rejectRawPayloadParameters rejects every query parameter of a publish except "partial". The others apply only when the body is a raw
-// payload.
+// rejectRawPayloadParameters rejects the query parameters and headers that apply only when the body is a raw payload. Of the query
+// parameters, that is every one except "partial".
 func rejectRawPayloadParameters(c *call) error {
 	for name := range c.query.raw {
 		if name != "partial" {
@@ -157,7 +157,7 @@ func rejectRawPayloadParameters(c *call) error {
 			return e
 		}
 	}
-	return nil
+	return rejectMessageHeaders(c.r.Header)
 }
 
 func parseJSONBody(c *call, data []byte) (*publishBody, error) {
@@ -328,7 +328,7 @@ func (p *publishBody) buildResponse(result commands.PublishResult) (api.PublishR
 func publishedOf(m commands.Published) api.Published {
 	wire := api.Published{
 		MessageID: m.MessageID, OriginMessageID: m.OriginMessageID, Offset: m.Offset, Version: m.Version, Duplicate: m.Duplicate,
-		DeadLettered: m.DeadLettered, DeadLetteredIn: m.DeadLetteredIn, RoutedTo: append([]string{}, m.RoutedTo...), Warning: m.Warning,
+		DeadLettered: m.DeadLettered, DeadLetteredIn: m.DeadLetteredIn, RoutedTo: append([]string{}, m.RoutedTo...),
 	}
 	if !m.PublishedAt.IsZero() {
 		wire.PublishedAt = new(m.PublishedAt.UTC())

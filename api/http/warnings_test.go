@@ -54,32 +54,6 @@ func TestWarningOfMessagesBehindACircuit(t *testing.T) {
 	require.Empty(t, cancel("ann")+purge(), "the dead letter was skipped")
 }
 
-func TestWarningOfAnExpiryBeforeTheDueTime(t *testing.T) {
-	t.Parallel()
-	s := setup(t)
-	s.declare("q", `{}`)
-	inTwoHours := `"` + time.Now().Add(2*time.Hour).Format(time.RFC3339) + `"`
-	for times, warns := range map[string]bool{
-		`"ttl": "1h"`:                               false,
-		`"delay": "1h"`:                             false,
-		`"delay": "1h", "ttl": "2h"`:                false,
-		`"delay": "1h", "ttl": "1h"`:                true,
-		`"delay": "1h", "expiresAt": ` + inTwoHours: false,
-		`"delay": "3h", "expiresAt": ` + inTwoHours: true,
-		`"ttl": "3h", "deliverAt": ` + inTwoHours:   false,
-		`"ttl": "1h", "deliverAt": ` + inTwoHours:   true,
-	} {
-		result := read[api.PublishResult](s.must(201, "POST", "/v1/channels/q/messages", `{"messages": [{"payload": 1}, {"payload": 2, `+times+`}]}`))
-		require.Empty(t, result.Messages[0].Warning, times)
-		require.Equal(t, warns, result.Messages[1].Warning != "", times)
-	}
-	notices := s.listenForNotices()
-	require.Empty(t, notices(`select leat.publish('q', '1', deliver_at => now() + '1h', expires_at => now() + '2h')`))
-	require.Contains(t, notices(`select leat.publish('q', '1', deliver_at => now() + '1h', expires_at => now() + '1h')`), "expires")
-	require.Contains(t, notices(`select leat.publish_batch('q', array['1', '2'],
-		deliver_ats => array[null, now() + '2h'], expires_ats => array[null, now() + '1h'])`), "expires")
-}
-
 func TestWarningsOfSettings(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

@@ -15,7 +15,7 @@ import (
 const JSON = "application/json"
 
 // Message is a message to publish. Delay and DeliverAt exclude each other, and so do TTL
-// and ExpiresAt.
+// and ExpiresAt. A message must not expire before it is due.
 //
 // These rules apply to its causes (CausedBy):
 //
@@ -189,16 +189,22 @@ func (m *Message) checkTimes(f *check.Faults, i int, now time.Time) {
 	}
 	if !m.ExpiresAt.IsZero() && (!m.ExpiresAt.After(now) || m.ExpiresAt.After(now.Add(check.MaxAhead))) {
 		f.Invalid(i, "expiresAt", "must be in the future and at most 10 years ahead")
+	} else if m.expiresBeforeDue(now) {
+		if m.ExpiresAt.IsZero() {
+			f.Invalid(i, "ttl", "would end before the message is due: it counts from the publish, so add the delay to it")
+		} else {
+			f.Invalid(i, "expiresAt", "must be later than the time when the message is due")
+		}
 	}
 }
 
-// warning describes what is valid in the message but probably unintended, or returns "". leat_core.expires_undelivered has the
-// same rule.
-func (m *Message) warning(now time.Time) string {
-	if m.TTL == 0 && m.ExpiresAt.IsZero() || cmp.Or(m.ExpiresAt.UTC(), now.Add(m.TTL)).After(cmp.Or(m.DeliverAt.UTC(), now.Add(m.Delay))) {
-		return ""
+// expiresBeforeDue reports whether a delayed message would expire less than a millisecond after it is due.
+// leat_core.message_fault has the same rule.
+func (m *Message) expiresBeforeDue(now time.Time) bool {
+	if m.TTL <= 0 && m.ExpiresAt.IsZero() || !m.isDelayed(now) {
+		return false
 	}
-	return "The message expires before it is due, so no queue will deliver it. A ttl counts from the publish, and has to include the delay."
+	return cmp.Or(m.ExpiresAt.UTC(), now.Add(m.TTL)).Sub(cmp.Or(m.DeliverAt.UTC(), now.Add(m.Delay))) < time.Millisecond
 }
 
 // isDelayed reports whether the message cannot be delivered at once.

@@ -57,7 +57,6 @@ type Published struct {
 	Err            *domain.Error // why the message was not stored; only in a partial request
 	Version        int64         // the message's version in a versioned stream; otherwise 0
 	PublishedAt    time.Time     // set for the new messages of a request whose first message has an ExpectedBasis
-	Warning        string        // set if the message expires before it is due
 }
 
 // PublishResult has the outcomes in the order of the request.

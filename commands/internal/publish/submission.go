@@ -24,7 +24,6 @@ type submission struct {
 	viaAMQP          bool
 	defaultCause     domain.MessageID // default cause for messages without CausedBy; 0: none
 	expectedVersions string           // ExpectedVersions as JSON
-	checkedAt        time.Time        // the result of ClockFor
 	outcomes         []Published
 	pendingIndexes   []int // indexes of messages that have no outcome yet
 	pendingCount     int   // number of pending messages
@@ -104,7 +103,6 @@ func (p *submission) refuse(i int, e domain.Error) {
 
 // initPending makes all messages pending that were not refused.
 func (p *submission) initPending(now time.Time) {
-	p.checkedAt = now
 	p.pendingIndexes = make([]int, 0, len(p.messages))
 	for i := range p.messages {
 		if p.outcomes[i].Err != nil {
@@ -161,7 +159,7 @@ func (p *submission) recordOutcome(i int, a messageResult) bool {
 		}
 		outcome := Published{
 			MessageID: a.id, OriginMessageID: a.id, Offset: a.offset, Duplicate: a.status == duplicate, DeadLettered: a.deadLettered,
-			Version: a.version, Warning: p.messages[i].warning(p.checkedAt),
+			Version: a.version,
 		}
 		if a.status == stored && p.messages[0].ExpectedBasis != "" {
 			outcome.PublishedAt = a.publishedAt

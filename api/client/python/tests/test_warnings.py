@@ -11,12 +11,10 @@ def test_warnings_of_the_broker_are_logged(broker: Broker, name: str, caplog: py
         client.declare(name, mode="fifo")
         client.replace(name, 1, key="ann")
         assert not caplog.messages
-        assert "expires" in client.publish(name, 1, key="bob", delay=7200, ttl=3600)["warning"]
         client.call("POST", "/v1/queues/{name}/circuits/ann/open", {}, name=name)
         assert client.cancel(name, "ann") == 0
         client.replace(name, 2, key="ann")
-    published, cancelled, replaced = caplog.messages
-    assert published.startswith(f"{name}: The message expires")
+    cancelled, replaced = caplog.messages
     assert "open circuit" in cancelled
     assert replaced == cancelled
 

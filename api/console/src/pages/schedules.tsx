@@ -142,11 +142,11 @@ function Outcome({ of: { outcome, messageId, channel, error, forwarded } }: { of
   )
 }
 
-function warningOf({ routedTo, deadLettered, deadLetteredIn, warning }: Schemas['Published'], kind: string): string | undefined {
+function warningOf({ routedTo, deadLettered, deadLetteredIn }: Schemas['Published'], kind: string): string | undefined {
   if (kind === 'exchange' && routedTo.length === 0) {
     return 'No link took it, so it is in no queue.'
   }
-  return deadLettered || deadLetteredIn ? 'It is held as a dead letter, behind an open circuit.' : warning
+  return deadLettered || deadLetteredIn ? 'It is held as a dead letter, behind an open circuit.' : undefined
 }
 
 function RunNow({ of }: { of: Schedule }) {

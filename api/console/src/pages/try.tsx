@@ -170,10 +170,9 @@ function Published({ channel, message, delay }: { channel: Channel; message: Sch
       ) : (
         <>
           Message {link} is published to {channel.name}
-          {delay && !message.warning && `, and comes in ${delay}`}.
+          {delay && `, and comes in ${delay}`}.
         </>
       )}
-      {message.warning && <Note kind="warn">{message.warning}</Note>}
       {channel.kind === 'exchange' && message.routedTo.length === 0 && <p>No link takes it, so no channel has a copy.</p>}
       {message.routedTo.length > 0 && (
         <p>

@@ -78,18 +78,17 @@ test('with bigints, a 64-bit header is exact', async () => {
   assert.equal(typeof (await quiet().load('wide-headers', 'ann')).messages[0]?.headers.tenant, 'number')
 })
 
-test('warnings of the broker are logged, once for a batch', async () => {
+test('warnings of the broker are logged', async () => {
   const warnings: string[] = []
   const leat = quiet(broker.url, { warn: (text) => warnings.push(text) })
   await leat.declare('warned', { mode: 'fifo' })
   await leat.replace('warned', 1, { key: 'ann' })
-  await Promise.all([1, 2].map((n) => leat.publish('warned', n, { key: 'bob', delay: '2h', ttl: '1h' })))
   await fetch(`${broker.url}/v1/queues/warned/circuits/ann/open`, { method: 'POST' })
   assert.equal(await leat.cancel('warned', 'ann'), 0)
   await leat.replace('warned', 2, { key: 'ann' })
   assert.deepEqual(
-    warnings.map((text) => text.match(/expires|open circuit/)?.[0]),
-    ['expires', 'open circuit', 'open circuit'],
+    warnings.map((text) => text.match(/open circuit/)?.[0]),
+    ['open circuit', 'open circuit'],
   )
 })
 
