@@ -9,8 +9,8 @@ import (
 	"leat/api"
 )
 
-// retries returns a queue's maxDeliveries, baseDelay and maxDelay.
-func (s site) retries(queue string) string {
+// retryPolicy returns a queue's maxDeliveries, baseDelay and maxDelay.
+func (s site) retryPolicy(queue string) string {
 	s.t.Helper()
 	p := read[api.Channel](s.must(200, "GET", "/v1/channels/"+queue, "")).Policy
 	return fmt.Sprint(p.MaxDeliveries, " ", p.Retry.BaseDelay, " ", p.Retry.MaxDelay)
@@ -29,10 +29,10 @@ func TestRetryDefaults(t *testing.T) {
 	} {
 		requested, listed := fmt.Sprint("requested", i), fmt.Sprint("listed", i)
 		s.declare(requested, c.declared)
-		require.Equal(t, c.want, s.retries(requested), c.declared)
+		require.Equal(t, c.want, s.retryPolicy(requested), c.declared)
 		file := fmt.Sprintf(`{"channels":{%q:%s,%q:%[2]s}}`, requested, c.declared, listed)
 		require.NotContains(t, s.apply(file), "change", c.declared)
-		require.Equal(t, c.want, s.retries(listed), c.declared)
+		require.Equal(t, c.want, s.retryPolicy(listed), c.declared)
 	}
 	require.Empty(t, s.plan(string(s.must(200, "GET", "/v1/config", "").body)))
 
@@ -43,10 +43,10 @@ func TestRetryDefaults(t *testing.T) {
 		{`{"jitter":0}`, "20 4h0m0s 30s"},
 	} {
 		s.must(200, "PATCH", "/v1/channels/requested0", `{"policy":{"retry":`+c.retry+`}}`)
-		require.Equal(t, c.want, s.retries("requested0"), c.retry)
+		require.Equal(t, c.want, s.retryPolicy("requested0"), c.retry)
 	}
 	s.must(200, "PUT", "/v1/channels/requested0", `{"policy":{"retry":{"baseDelay":"4h"}}}`)
-	require.Equal(t, "20 4h0m0s 30s", s.retries("requested0"), "a repeated declaration changes nothing")
+	require.Equal(t, "20 4h0m0s 30s", s.retryPolicy("requested0"), "a repeated declaration changes nothing")
 }
 
 // The doubled base delay of a late attempt would not fit into an interval.
