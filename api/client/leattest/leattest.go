@@ -193,15 +193,15 @@ func (b *Broker) Wait(id domain.MessageID) {
 }
 
 // SkipDelays makes the delayed messages of all queues due, and returns their number. They are delivered in the order of their
-// due times.
+// due times. It also ends the cool-down of each open circuit, so the next Drain or Wait includes its probe.
 func (b *Broker) SkipDelays() int {
 	b.t.Helper()
 	b.hasSkippedTime.Store(true)
 	return b.mustCallControl("skip-delays", controlRequest{}).Skipped
 }
 
-// SkipDelaysBy lets some time pass for the delayed messages of all queues. It returns how many have become due, as with
-// SkipDelays. The others are due that much sooner.
+// SkipDelaysBy lets some time pass for the delayed messages and open circuits of all queues. It returns how many messages have
+// become due, as with SkipDelays. The others are due that much sooner.
 func (b *Broker) SkipDelaysBy(by time.Duration) int {
 	b.t.Helper()
 	b.hasSkippedTime.Store(true)

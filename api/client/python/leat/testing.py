@@ -233,7 +233,9 @@ class Broker:
     def skip_delays(self, by: Duration | None = None) -> int:
         """Makes the delayed messages of all queues due, and returns their number. They come in the order of due times.
 
-        :param by: lets only this much time pass. Messages with more time left are then due that much sooner.
+        It also ends the cool-down of each open circuit, so the next drain or wait includes its probe.
+
+        :param by: lets only this much time pass. Messages and circuits with more time left are then due that much sooner.
         """
         self._prefetch = 1  # messages that were due days apart must not be in flight together: one may cancel the next
         result = self._call("skip-delays") if by is None else self._call("skip-time", by=duration("by", by))

@@ -207,8 +207,9 @@ export class TestBroker {
 
   /**
    * Makes the delayed messages of all queues due, and resolves to their number. They come in the order of their times.
+   * It also ends the cool-down of each open circuit, so the next drain or wait includes its probe.
    *
-   * @param by lets only this much time pass, such as 5d. Messages with more time left are then due that much sooner.
+   * @param by lets only this much time pass, such as 5d. Messages and circuits with more time left are then due that much sooner.
    */
   async skipDelays(by?: string): Promise<number> {
     this.prefetch = 1 // messages that were due days apart must not be in flight together, or one could not cancel the next

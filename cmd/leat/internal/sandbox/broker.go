@@ -22,6 +22,7 @@ import (
 type broker struct {
 	*client.Client
 	skippedMessages *skippedMessages
+	databaseURL     string
 }
 
 // brokerURLs holds the URLs of a test's broker.
@@ -56,7 +57,7 @@ func (s *sandbox) serveBroker(w http.ResponseWriter, r *http.Request, configurat
 		return err
 	}
 	defer leat.Close()
-	b := broker{leat, &skippedMessages{}}
+	b := broker{leat, &skippedMessages{}, s.databaseURL(name)}
 	if err := b.configure(ctx, configuration); err != nil {
 		return fmt.Errorf("apply the configuration: %w", err)
 	}

@@ -2,8 +2,9 @@
 // clients call it, so that the rules for draining, skipping and comparing exist once.
 //
 // It runs a temporary PostgreSQL with a migrated template database. A test's broker is server.Run on a copy of the
-// template, with a port of its own. The sandbox uses only that broker's public API. So ordinary brokers have no code for
-// tests, and a kit cannot reach a database that the sandbox has not created.
+// template, with a port of its own. The sandbox uses that broker's public API, and one SQL function that shortens the
+// cool-downs of circuits. So ordinary brokers have no routes for tests, and a kit cannot reach a database that the sandbox has
+// not created.
 //
 // # Protocol
 //
@@ -16,7 +17,7 @@
 //	/drain            channel, timeout          waits until consumers have finished a queue, and skips its backoffs
 //	/drain-point      channel, point, timeout   waits until a replication point has caught up, and shortens its backoff
 //	/wait             messageId, timeout        waits for a flow, and skips all backoffs
-//	/skip-delays                                makes all delayed messages due, in the order of their times
+//	/skip-delays                                makes all delayed messages due, in the order of their times, and ends all cool-downs
 //	/skip-time        by                        does so for those that are due within that time, and shifts the others
 //	/published        channel                   lists what the channel has received
 //	/assert           channel, expected         compares that with a list of payloads
@@ -26,5 +27,5 @@
 //
 // Errors are problems, as in the broker's API. Their detail is the text for the failed test.
 //
-// Reading order: sandbox.go, broker.go, waiting.go, skipping.go, published.go.
+// Reading order: sandbox.go, broker.go, waiting.go, skipping.go, circuits.go, published.go.
 package sandbox

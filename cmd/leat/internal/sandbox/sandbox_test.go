@@ -47,7 +47,7 @@ func serve(t testing.TB) string {
 const configuration = `
 channels:
   orders: {kind: stream}
-  jobs: {mode: fifo, policy: {maxDeliveries: 3, retry: {baseDelay: 1h, maxDelay: 1h}}}
+  jobs: {mode: fifo, policy: {maxDeliveries: 3, retry: {baseDelay: 1h}, circuit: {coolDown: 0s}}}
   results: {}
 links:
   - {source: orders, target: jobs}
@@ -247,6 +247,30 @@ func TestKit_System(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		assert.Equal(t, []string{"a", "b", "c", "d", "e"}, seen[6:])
+	})
+
+	t.Run("default retries and cool-downs", func(t *testing.T) {
+		r := &recorder{TB: t}
+		b := leattest.New(r, file(t, "channels: {jobs: {mode: fifo}, results: {}}"))
+		succeed := func(context.Context, api.Delivery) error { return nil }
+		require.Empty(t, r.failureOf(func() {
+			b.Publish("jobs", "ann", job{99})
+			assert.Equal(t, 20, b.Drain("jobs", forward(b)))
+			b.Publish("jobs", "ann", job{})
+			b.SkipDelaysBy(3 * time.Minute)
+			assert.Zero(t, b.Drain("jobs", succeed))
+			b.SkipDelaysBy(3 * time.Minute)
+			assert.Equal(t, 1, b.Drain("jobs", forward(b)), "the probe fails")
+			assert.Zero(t, b.SkipDelays())
+			assert.Equal(t, 2, b.Drain("jobs", succeed), "the probe, and the message that was held behind it")
+
+			b.Publish("jobs", "bob", job{})
+			b.Drain("jobs", func(context.Context, api.Delivery) error { return client.DeadLetter(errors.New("down")) })
+			held := b.Publish("jobs", "bob", job{})
+			b.SkipDelays()
+			b.Go(func(ctx context.Context) error { return b.Client.Consume(ctx, "jobs", client.ConsumeConfig{}, succeed) })
+			b.Wait(held)
+		}))
 	})
 
 	t.Run("draining a stream", func(t *testing.T) {

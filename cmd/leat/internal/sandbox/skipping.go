@@ -66,6 +66,7 @@ func (t *skippedMessages) notYetDue() map[domain.MessageID]bool {
 }
 
 // advanceTime lets time pass for the delayed messages of all queues, and returns how many become due. The others are due that much sooner.
+// The cool-downs of circuits pass too.
 func (b broker) advanceTime(ctx context.Context, by time.Duration) (due int, err error) {
 	if by < 0 {
 		return 0, errors.New("the time to skip must not be negative")
@@ -97,6 +98,9 @@ func (b broker) advanceTime(ctx context.Context, by time.Duration) (due int, err
 				return 0, err
 			}
 		}
+	}
+	if err := b.skipCoolDowns(ctx, by); err != nil {
+		return 0, err
 	}
 	return due, b.releaseHeld(ctx)
 }

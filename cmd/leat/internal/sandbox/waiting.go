@@ -30,12 +30,19 @@ func (b broker) awaitQueueDrained(ctx context.Context, queue string, timeout tim
 		return err
 	}
 	for deadline := time.Now().Add(timeout); ; supervise.Sleep(ctx, pollInterval) {
+		recovering, err := b.recoveringKeys(ctx, queue)
+		if err = cmp.Or(err, b.skipBackoffs(ctx, queue)); err != nil {
+			return err
+		}
 		held := b.skippedMessages.notYetDue() // before the listing, so that a message released meanwhile is in one of the two
 		messages, err := b.messages(ctx, queue, "")
 		if err != nil {
 			return err
 		}
 		open := unfinishedMessages(messages, channel.Mode == spec.FIFO)
+		if len(open) == 0 {
+			open = recoveringMessages(messages, recovering)
+		}
 		if len(open) == 0 {
 			open = slices.DeleteFunc(messages, func(m api.StoredMessage) bool { return !held[m.MessageID] })
 		}
@@ -44,9 +51,6 @@ func (b broker) awaitQueueDrained(ctx context.Context, queue string, timeout tim
 		}
 		if time.Now().After(deadline) {
 			return fmt.Errorf("%s was not drained within %v. It still has:%s", queue, timeout, formatMessages(open))
-		}
-		if err := b.skipBackoffs(ctx, open); err != nil {
-			return err
 		}
 	}
 }
@@ -104,10 +108,19 @@ func unfinishedMessages(messages []api.StoredMessage, fifo bool) (open []api.Sto
 func (b broker) awaitFlow(ctx context.Context, id domain.MessageID, timeout time.Duration) error {
 	var before []api.FlowStep
 	for deadline := time.Now().Add(timeout); ; {
+		recovering, err := b.recoveringKeys(ctx, "")
+		if err != nil {
+			return err
+		}
 		held := b.skippedMessages.notYetDue()
 		flow, err := b.WaitForFlow(ctx, id, 2*pollInterval)
+		probed := func(m api.FlowMessage) bool {
+			return m.State == "dead" && recovering[queueKey{m.Channel, m.RoutingKey}]
+		}
 		if i := slices.IndexFunc(flow.Messages, func(m api.FlowMessage) bool { return held[m.MessageID] }); err == nil && i >= 0 {
 			err = fmt.Errorf("message %d in %s waits for skipped messages that were due before it", flow.Messages[i].MessageID, flow.Messages[i].Channel)
+			supervise.Sleep(ctx, pollInterval)
+		} else if flow.Outcome == api.FlowFailed && slices.ContainsFunc(flow.Messages, probed) {
 			supervise.Sleep(ctx, pollInterval)
 		} else if flow.Outcome != api.FlowPending {
 			return err
@@ -121,8 +134,7 @@ func (b broker) awaitFlow(ctx context.Context, id domain.MessageID, timeout time
 			return fmt.Errorf("the flow of message %d cannot finish unless the test skips time. %s", id, flow.Summary)
 		}
 		before = blocked
-		delayed, err := b.delayedMessages(ctx)
-		if err = cmp.Or(err, b.skipBackoffs(ctx, delayed)); err != nil {
+		if err := b.skipAllBackoffs(ctx); err != nil {
 			return err
 		}
 	}
@@ -159,15 +171,21 @@ func (b broker) delayedMessages(ctx context.Context) (all []api.StoredMessage, e
 	return all, err
 }
 
-func (b broker) skipBackoffs(ctx context.Context, messages []api.StoredMessage) error {
-	for i := range messages {
-		if m := &messages[i]; m.State == stateBackoff {
-			if err := b.reschedule(ctx, m, dueNowPatch); err != nil {
+func (b broker) skipAllBackoffs(ctx context.Context) error {
+	channels, err := b.Channels(ctx)
+	for i := range channels {
+		if c := &channels[i]; c.Counts != nil && c.Counts.Delayed > 0 {
+			if err := b.skipBackoffs(ctx, c.Name); err != nil && !isGone(err) {
 				return err
 			}
 		}
 	}
-	return nil
+	return err
+}
+
+func (b broker) skipBackoffs(ctx context.Context, queue string) error {
+	_, err := b.RetryNow(ctx, queue, api.RetryNowRequest{}, nil)
+	return err
 }
 
 var dueNowPatch = api.MessagePatch{Delay: new(api.Duration)}
