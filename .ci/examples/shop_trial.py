@@ -25,7 +25,7 @@ from shop_network import Payments, Proxy, reserve_port
 HANDLERS = 8
 PATIENCE = 120  # seconds; only a trial that fails waits this long
 CUSTOMERS = "ann", "bob", "cy", "di", "ed", "flo"
-DEFAULT_ATTEMPTS, DEFAULT_RETRY_SECONDS = 5, 15
+DEFAULT_ATTEMPTS, DEFAULT_RETRY_SECONDS = 5, 15  # of a replication point
 WRONG_PASSWORD = b"C28P01\0"  # the SQLSTATE in an error response of PostgreSQL
 READERS = b"/billing/consume", b"/orders/subscribe"  # the requests of a worker that has started
 

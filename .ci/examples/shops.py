@@ -48,10 +48,10 @@ FAULTS = {
         "0",
         "payments are down: the response to an order",
     ),
-    "the default retries of a queue": (
+    "few retries of a queue": (
         "gorm/leat.yml",
-        "maxDeliveries: 20, ",
-        "",
+        "billing: {}",
+        "billing: {policy: {maxDeliveries: 5}}",
         "dependencies fail: dead letters",
     ),
     "the default retries of a point": (
