@@ -85,7 +85,7 @@ type HeartbeatFrame struct {
 	Next *domain.Offset `json:"next,omitempty" doc:"streams: offset after all messages that were sent or did not match"`
 	End  *domain.Offset `json:"end,omitempty" doc:"streams: offset that the next published message will get"`
 
-	Paused string `json:"paused,omitempty" doc:"streams: why the point delivers no messages now; a heartbeat follows each change at once"`
+	Paused string `json:"paused,omitempty" doc:"streams: why the point delivers no messages now; a heartbeat follows each change at once. Queues: why the queue is paused; release the messages that no handler has begun"`
 
 	WindowFull bool `json:"windowFull,omitzero" doc:"streams: true the first time that unacknowledged messages reach windowBytes; from then on, acknowledge each message when it is processed"`
 }

@@ -110,6 +110,7 @@ func (b Broker) invalidateCaches(channel string) {
 		b.env.Channels.ForgetAll()
 	} else {
 		b.env.Channels.Forget(channel)
+		b.deliverer.PolicyChanged(channel)
 	}
 }
 

@@ -34,6 +34,7 @@ var consumeDoc = operation{
 // consumeDescription is the OpenAPI description of the consume protocol, beyond its parameters and schemas.
 var consumeDescription = "Every frame is a JSON object in a text message. The broker first sends a ConsumingFrame. After it come " +
 	"DeliveriesFrames with messages, as many as prefetch allows, and a HeartbeatFrame after 15 s without messages. " +
+	"When the queue is paused, a HeartbeatFrame with paused asks the client to release the deliveries that it has not begun. " +
 	"The response to each settlement is a SettledFrame with its id. An ErrorFrame with an id says that the settlement with this id was refused, " +
 	"or has to be repeated. An ErrorFrame without an id and without close says that the broker cannot deliver at the moment; " +
 	"it resumes automatically. The client sends SettleFrame (ack, release), NackFrame and ExtendFrame, and may send WorkingFrame, FlowFrame and HeartbeatFrame. " +

@@ -82,6 +82,7 @@ func (h *consumeHandler) run(ctx context.Context, s *session) (err error) {
 	defer func() { c.close(s, cmp.Or(context.Cause(ctx), err)) }()
 	c.OnRevoke(func(r commands.Revocation) { c.sendRevoked(ctx, s, r) })
 	c.OnSilence(func() { go c.pingAndAwaitPong(s) })
+	c.OnQueuePause(func(reason string) { sendQueuePause(ctx, s, reason) })
 	h.consumer.Store(c)
 	first := h.consumingFrame(c, s.server.config.LogID)
 	if err := s.send(ctx, first); err != nil {
@@ -132,6 +133,14 @@ func (c *consumer) sendRevoked(ctx context.Context, s *session, r commands.Revoc
 		frame.Receipts[i] = receipt.String()
 	}
 	if err := s.send(ctx, frame); err != nil {
+		s.end(err)
+	}
+}
+
+// sendQueuePause asks the client to release the messages that no handler has begun. It uses a heartbeat, which a client that
+// knows nothing of pauses ignores.
+func sendQueuePause(ctx context.Context, s *session, reason string) {
+	if err := s.send(ctx, api.HeartbeatFrame{Type: api.FrameHeartbeat, Paused: reason}); err != nil {
 		s.end(err)
 	}
 }

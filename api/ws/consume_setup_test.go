@@ -158,6 +158,7 @@ type pulled struct {
 	Prefetch       int
 	Lease          string
 	Consumer       string
+	Paused         string
 	Deliveries     []api.Delivery
 	Receipts       []string
 	Settled        int

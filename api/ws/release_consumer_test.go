@@ -54,6 +54,20 @@ func TestHungConsumers(t *testing.T) {
 		require.Equal(t, []string{"3"}, payloads(p.take(1)))
 	})
 
+	t.Run("a pause of the queue through either broker is announced after each delivery", func(t *testing.T) {
+		p, held := hang("announced", "")
+		for reason, broker := range map[string]*commands.Broker{"here": f.broker, "there": operator.broker} {
+			_, err := broker.AlterChannel(t.Context(), "ann", "announced", commands.PolicyPatch{Paused: &reason})
+			require.NoError(t, err)
+			require.Equal(t, reason, p.expect(api.FrameHeartbeat).Paused)
+			require.Equal(t, 2, p.settle("release", "", held...).Settled)
+			_, err = broker.AlterChannel(t.Context(), "ann", "announced", commands.PolicyPatch{Paused: new("")})
+			require.NoError(t, err)
+			held = p.take(2)
+			require.Equal(t, []int{1, 1}, []int{held[0].Attempt, held[1].Attempt})
+		}
+	})
+
 	t.Run("messages that were taken do not return to a client that sends no working frames", func(t *testing.T) {
 		p, held := hang("taken", "")
 		_, err := operator.broker.Release(t.Context(), commands.SettleRequest{Queue: "taken", Receipts: []string{held[0].Receipt, held[1].Receipt}})

@@ -59,7 +59,8 @@ type Consumer struct {
 	queueLease         atomic.Int64          // the queue's current lease, as a time.Duration; reconcileConsumers updates it
 	onTimeoutChange    atomic.Pointer[func()]
 	paused             atomic.Bool
-	releasesInProgress atomic.Int32 // calls of Release that are running
+	pendingPause       atomic.Pointer[string] // the reason of a pause of the queue, until it is passed to onQueuePause
+	releasesInProgress atomic.Int32           // calls of Release that are running
 
 	// Guarded by consumerRegistry.mu.
 	queueConsumers *queueConsumers
@@ -70,6 +71,7 @@ type Consumer struct {
 	waiter         *waiter // nil while the consumer is not waiting for messages
 	onRevoke       func(Revocation)
 	onUnresponsive func()
+	onQueuePause   func(reason string)
 
 	// extensionMu keeps the client from extending a lease that checkPrefetched is about to release. The client's extensions
 	// share it. Lock it before mu.
@@ -84,6 +86,7 @@ type Consumer struct {
 	liveness           liveness
 	longHeld           longHeldDeliveries
 	stall              stall
+	pauseAnnounced     bool          // a pause of the queue was announced after the latest delivery
 	reportsStarts      bool          // Started has been called
 	prefetchCheck      *time.Timer   // runs checkPrefetched; nil while there is nothing to check
 	waitingInNext      bool          // Next is running
@@ -235,6 +238,7 @@ func (c *Consumer) Next(ctx context.Context, idle time.Duration) ([]Delivery, er
 		c.joinWaiters(room)
 		c.notifyRevoked()
 		c.notifyUnresponsive()
+		c.notifyQueuePause()
 		var done, failed <-chan struct{}
 		if c.waiter != nil {
 			done = c.waiter.done
@@ -325,6 +329,7 @@ func (c *Consumer) acceptDeliveries(w *waiter) bool {
 	c.outstanding.addDeliveries(w.deliveries, end)
 	c.outstanding.start(c.deliverer.stallStrikes.chargeable(w.deliveries))
 	c.stall = stall{}
+	c.pauseAnnounced = false
 	c.schedulePrefetchCheck()
 	return true
 }

@@ -31,6 +31,7 @@ type queueConsumers struct {
 	consumers        []*Consumer   // in the order of their arrival
 	needsSave        bool          // leat.queue_uses does not have these consumers yet
 	ownsSingleActive bool          // no other broker has a single active consumer that registered earlier
+	pauseReason      string        // why the queue was paused at the last check; "" if it was not
 	writeLock        chan struct{} // mutex that serializes this queue's writes to leat.queue_uses
 }
 
@@ -273,10 +274,10 @@ where c.id = u.channel_id and u.consumers = 0
 
 	ownRegistrationsSQL = `-- commands.ownRegistrations
 select u.channel_id, u.consumers, u.single_since, ` + isFirstSingleActiveSQL + `,
-    coalesce(policy.processing_timeout, '0'), coalesce(policy.lease, '0'), coalesce(policy.max_deliveries, 0),
+    coalesce(policy.processing_timeout, '0'), coalesce(policy.lease, '0'), coalesce(policy.max_deliveries, 0), coalesce(policy.paused, ''),
     exists (select from leat.consumer_orders o where o.broker = u.broker and o.connections is null and o.expires_at > clock_timestamp())
 from leat.queue_uses u
-left join lateral (select c.processing_timeout, c.lease, c.max_deliveries from leat.channels c where c.id = u.channel_id limit 1) policy on true
+left join lateral (select c.processing_timeout, c.lease, c.max_deliveries, c.paused from leat.channels c where c.id = u.channel_id limit 1) policy on true
 where u.broker = $1 and u.consumers > 0`
 
 	registryUnchangedSQL = `-- commands.registryUnchanged
@@ -293,14 +294,15 @@ type registrationRow struct {
 	Timeout   time.Duration // the queue's processing timeout
 	Lease     time.Duration // the queue's default lease
 	Attempts  int64         // the queue's maxDeliveries
+	Paused    string        // why the queue is paused
 	Ordered   bool          // leat.consumer_orders asks this broker to release a consumer's messages
 }
 
 var registryTask = supervise.DeclareWork("consumer registry", `exists (select from leat.queue_uses)`)
 
-// reconcileConsumers deregisters the consumers of dead brokers, processes leat.consumer_orders, and activates Single consumers
-// whose turn has come. It also reconciles leat.queue_uses with this broker's consumers: a crash may have lost rows, or
-// another broker may have taken this one for dead.
+// reconcileConsumers deregisters the consumers of dead brokers, processes leat.consumer_orders, announces pauses, and activates
+// Single consumers whose turn has come. It also reconciles leat.queue_uses with this broker's consumers: a crash may have lost
+// rows, or another broker may have taken this one for dead.
 func (dl *Deliverer) reconcileConsumers(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()
@@ -323,6 +325,7 @@ func (dl *Deliverer) reconcileConsumers(ctx context.Context) error {
 	} else if !dl.registryScan.Due(ctx, dl.env.Pool, queues) { // the log is idle, so no policy has changed
 		if err := tidyAnd(stmt.OneRow(registryUnchangedSQL, []any{broker, consumers}, &same)); err != nil || same {
 			dl.registry.checkLongHeld()
+			dl.registry.announcePauses()
 			return err
 		}
 	}
@@ -338,7 +341,9 @@ func (dl *Deliverer) reconcileConsumers(ctx context.Context) error {
 		errs = append(errs, dl.processReleaseRequests(ctx))
 	}
 	dl.registry.checkLongHeld()
-	for _, q := range dl.registry.outOfSyncQueues(rows) {
+	wrong := dl.registry.outOfSyncQueues(rows)
+	dl.registry.announcePauses()
+	for _, q := range wrong {
 		switch err := dl.saveQueueConsumers(ctx, q); {
 		case errors.Is(err, &domain.Error{Code: domain.QueueInUse}), core.IsGone(err): // end the consumers: with a full prefetch window, they would not see the error
 			dl.registry.endConsumers(q, err)
@@ -374,6 +379,7 @@ func (u *consumerRegistry) outOfSyncQueues(rows []registrationRow) (wrong []*que
 	}
 	for id, q := range u.queues {
 		row := known[id]
+		q.pauseReason = row.Paused
 		since := q.singleActiveSince()
 		for _, c := range q.consumers {
 			if row.Queue != 0 {

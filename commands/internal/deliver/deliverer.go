@@ -20,6 +20,7 @@ type Deliverer struct {
 	registry          consumerRegistry
 	stallStrikes      stallStrikes
 	registryScan      eventstore.QuietScan        // skips scans of leat.queue_uses while the log is idle; used only by reconcileConsumers
+	reconcileNow      chan struct{}               // runs reconcileConsumers before its time
 	rounds            *batch.Coalescer[batch.Job] // batches acks and fast claims into rounds
 	blockedAckSlots   chan struct{}               // semaphore for transactions of acks that are blocked by a lock
 	slowClaimSlots    chan struct{}               // semaphore for slow claims, so that other commands still get connections
@@ -40,6 +41,7 @@ func New(env *core.Env, tracker *usage.Tracker) *Deliverer {
 	dl := &Deliverer{
 		env: env, usageTracker: tracker,
 		registry:         consumerRegistry{queues: map[domain.ChannelID]*queueConsumers{}},
+		reconcileNow:     make(chan struct{}, 1),
 		slowClaimSlots:   make(chan struct{}, max(1, env.Pool.Config().MaxConns/2)),
 		dispatchers:      map[domain.ChannelID]*dispatcher{},
 		blockedAcks:      map[domain.ChannelID]*blockedAcks{},
@@ -59,7 +61,9 @@ const maxConcurrentRounds = 2
 
 // Run keeps the other brokers informed of this one's consumers, until the context ends.
 func (dl *Deliverer) Run(ctx context.Context) error {
-	return dl.env.Tasks.Every(ctx, time.Second, "consumers", dl.reconcileConsumers)
+	return dl.env.Tasks.RunOrWake(ctx, "consumers", dl.reconcileNow, func(ctx context.Context) (time.Duration, error) {
+		return time.Second, dl.reconcileConsumers(ctx)
+	})
 }
 
 // wake makes the dispatchers of these channels look for messages.

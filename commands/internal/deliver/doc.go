@@ -31,5 +31,6 @@
 // leat.queue_uses has the number of consumers that each broker has for a queue. A broker writes it when consumers come and
 // go, and reconciles it periodically (consumer_registry.go). A consumer registers durably. Polls and declarations are recorded
 // only for queues with delete_after, and rarely. commands/auto_delete.sql decides whether a channel is in use. The same
-// periodic check picks up requests to relieve the broker's consumers (relieve.go).
+// periodic check picks up requests to relieve the broker's consumers (relieve.go), and tells those of paused queues to
+// release what they have prefetched (consumer_pause.go).
 package deliver
