@@ -114,6 +114,8 @@ func (snoozeError) Unwrap() error   { return ErrRelease }
 // counts no attempt. Then it waits for the running handlers and returns nil. It returns an *api.Problem if it cannot
 // continue, for example after the queue was deleted, or an operator has disconnected the consumer.
 //
+// If the queue is paused, Consume releases those messages too, and stays connected.
+//
 // What handle publishes with its context gets the message as its cause. See Client.Causes.
 //
 // A message is redelivered if its settlement did not reach the server. If the lease of a message is lost, the context

@@ -30,6 +30,8 @@ type consumer struct {
 	retries       *retryBatches
 	// mustExtendNow says that a lease has to be extended before the next tick.
 	mustExtendNow atomic.Bool
+	// nextPause is closed and replaced each time that the broker announces a pause of the queue.
+	nextPause atomic.Pointer[chan struct{}]
 	// soloHandlerMu is read-locked by running handlers, and write-locked for a message that must be handled alone.
 	soloHandlerMu sync.RWMutex
 	// workingReportMu serializes the frames that tell the server which messages are in handlers. Lock it before mu.
@@ -46,7 +48,7 @@ type consumer struct {
 	// may bring more messages with these keys.
 	failedKeys      map[string]bool
 	lastDeliveryID  string
-	pendingReleases int // unconfirmed releases of prefetched messages that waited too long for a handler
+	pendingReleases int // unconfirmed releases of prefetched messages, by releaseStalePrefetched
 	// draining says that the consumer is stopping: deliveries are paused, and those already on their way are released.
 	draining bool
 }
@@ -58,7 +60,7 @@ type heldMessage struct {
 	leaseLost       bool // the lease is lost, so another consumer may have the message
 	startReported   bool // the server knows that a handler has the message
 	awaitingHandler bool // no handler has started on it yet
-	releasedAsStale bool // released because it waited too long for a handler; counted in consumer.pendingReleases
+	releasedAsStale bool // released by releaseStalePrefetched; counted in consumer.pendingReleases
 	receivedAt      time.Time
 	leaseRenewedAt  time.Time
 	// leaseDeadline is the earliest time at which the lease may expire. It is wall-clock time in Unix nanoseconds, because the
@@ -111,6 +113,7 @@ func newConsumer(queue string, config ConsumeConfig, handle func(context.Context
 		failedKeys: map[string]bool{}, retries: newRetryBatches(queue, config),
 	}
 	k.stallDetector = newStallDetector(config.Concurrency, k.wakeWriter)
+	k.nextPause.Store(new(make(chan struct{})))
 	k.dispatchQueue.batchLimit = k.retries.limit
 	k.dispatchQueue.mustWait = k.mustNotStart
 	return k
@@ -168,6 +171,7 @@ func (k *consumer) runHandler(ctx context.Context, batch []*heldMessage) error {
 		k.queueBatchSettlements(batch, ErrRelease, false)
 		return nil
 	}
+	handling := handled.WithQueuePause(mine, *k.nextPause.Load()) // before the start, so that a pause either prevents it or closes this
 	batch, deliveries, due := k.startIfStillLeased(batch, cancel)
 	if len(batch) == 0 {
 		return nil
@@ -177,7 +181,7 @@ func (k *consumer) runHandler(ctx context.Context, batch []*heldMessage) error {
 	}
 	err := errGoexit
 	defer func() { k.queueBatchSettlements(batch, err, mine.Err() != nil) }()
-	err = recoverPanic(func() error { return k.handle(handled.With(mine, deliveries, deliveryIdentity), deliveries) })
+	err = recoverPanic(func() error { return k.handle(handled.With(handling, deliveries, deliveryIdentity), deliveries) })
 	// The results in a BatchError may be as broken as the error itself.
 	if each := slices.Clone(verdictOf(err).perMessage); len(each) > 0 {
 		for i := range each {

@@ -77,6 +77,14 @@ func (k *consumer) readLoop(sock *socket, c *settlementWriter) error {
 			k.mu.Lock()
 			k.handleLostLeases(frame.Receipts)
 			k.mu.Unlock()
+		case api.FrameHeartbeat:
+			frame, err := decodeFrame[api.HeartbeatFrame](data)
+			if err != nil {
+				return err
+			}
+			if frame.Paused != "" {
+				k.releaseForPause()
+			}
 		case api.FrameError:
 			frame, err := sock.decodeErrorFrame(data)
 			if err != nil {
@@ -85,7 +93,7 @@ func (k *consumer) readLoop(sock *socket, c *settlementWriter) error {
 			if frame.Close == 0 && frame.ID != nil {
 				c.onRefused(*frame.ID, frame.Problem)
 			}
-		default: // ignore heartbeats and unknown frames from newer servers
+		default: // ignore unknown frames from newer servers
 		}
 	}
 }

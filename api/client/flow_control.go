@@ -68,6 +68,13 @@ func (k *consumer) drain() {
 	k.releaseStalePrefetched(0)
 }
 
+// releaseForPause releases the messages that no handler has started, because their queue is paused.
+func (k *consumer) releaseForPause() {
+	k.releaseStalePrefetched(0)
+	close(*k.nextPause.Swap(new(make(chan struct{}))))
+	notifyNonBlocking(k.wakeWriter)
+}
+
 // releaseStalePrefetched releases the prefetched messages if one has waited for a handler this long, so that other consumers
 // can have them. It releases all, and pauses until they are back in the queue, so that none overtakes another.
 func (k *consumer) releaseStalePrefetched(timeout time.Duration) {

@@ -92,7 +92,7 @@ func (s *subscription) consume(ctx context.Context) error {
 			OriginMessageID: d.OriginMessageID, PublishedAt: d.PublishedAt, Attempt: d.Attempt, Priority: d.Priority, Log: d.Log,
 		})
 		switch {
-		case errors.Is(err, errNotSettled):
+		case errors.Is(err, errNotSettled), errors.Is(err, errHeldBack):
 			return client.ErrRelease
 		case err != nil:
 			s.logger.Error("a message cannot be read, and becomes a dead letter", err, watermill.LogFields{"message": d.MessageID})
@@ -166,7 +166,7 @@ const (
 )
 
 var (
-	errHeldBack   = errors.New("the point was paused or moved before the delivery")
+	errHeldBack   = errors.New("a pause, or a move of the point, came before the delivery")
 	errNacked     = errors.New("nacked")
 	errNotSettled = errors.New("neither acked nor nacked")
 )
@@ -184,7 +184,8 @@ func (s *subscription) deliver(ctx context.Context, received Received) (acked bo
 	if s.isStopping() {
 		return false, errNotSettled
 	}
-	var withdrawn, paused <-chan struct{} // stay nil for a queue
+	var withdrawn <-chan struct{} // stays nil for a queue
+	paused := handled.QueuePaused(ctx)
 	if received.Position != nil {
 		batch := handled.StreamBatchIn(ctx)
 		withdrawn = batch.Withdrawn()

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -30,6 +31,10 @@ MAX_FRAMES = 64
 """settlements that wait for their responses"""
 STALL = 0.1
 """how long all handlers have to be busy before deliveries pause, in seconds. Faster ones benefit from prefetching"""
+LISTEN_EVERY = 0.1
+"""for how many seconds handlers may begin without a wait for the frames that have arrived"""
+LISTENER_TURNS = 3
+"""turns of the event loop that take a frame from the socket to the listener"""
 
 
 class Consumer(Reader):
@@ -80,6 +85,10 @@ class Consumer(Reader):
         self.stalled = False
         self.returning = False
         """whether prefetched messages are on their way back to the queue"""
+        self.calls = 0
+        """how many handlers have begun"""
+        self.listen_at = math.inf
+        """from when on the next handler has to wait for the listener, by the clock of the event loop"""
         self.retries = RetryBatches(self.name(), work.max_batch or 1, full_retry_batches, isolate_retries)
 
     async def _run(self) -> None:
@@ -130,7 +139,7 @@ class Consumer(Reader):
                 receipts, self.urgent = self.urgent, []
                 if self.loop.time() >= self.extend_at:
                     self.extend_at = self.loop.time() + self.extend_every
-                    self._return_waiting()
+                    self._return_overdue()
                     sent = self._sent_receipts()
                     receipts = [r for r in self.held if r not in sent and self.settlements.get(r) is not RELEASE]
                 await self._extend(socket, receipts)
@@ -171,15 +180,17 @@ class Consumer(Reader):
                 self.failed_keys.add(item.message.key)
             self.changed.set()
 
-    def _return_waiting(self) -> None:
-        """Releases the prefetched messages to other consumers if one has waited a whole lease period.
-
-        It releases all, and pauses until they are back in the queue, so that none overtakes another.
-        """
+    def _return_overdue(self) -> None:
+        """Releases the prefetched messages to other consumers if one has waited a whole lease period."""
         since = self.loop.time() - 3 * self.extend_every
         unsettled = (item for receipt, item in self.held.items() if receipt not in self.settlements)
         if any(item.received <= since and item not in self.running for item in unsettled):
-            self._release(self.drop())
+            self._return_waiting()
+
+    def _return_waiting(self) -> None:
+        """Releases all waiting messages, and pauses until they are back in the queue, so that none overtakes another."""
+        if waiting := self.drop():
+            self._release(waiting)
             self.returning = True
 
     def start(self) -> None:
@@ -206,6 +217,9 @@ class Consumer(Reader):
             case "revoked":
                 self._revoke(frame["receipts"])
                 self.start()
+            case "heartbeat" if frame.get("paused"):
+                self._return_waiting()
+                self.cancel(item for item in self.running if not item.begun)  # which releases them
             case "settled" | "error" if frame.get("id") in self.extensions:
                 self._extended(frame)
             case "settled" | "error" if frame.get("id") in self.sent:
@@ -237,7 +251,24 @@ class Consumer(Reader):
     def batch_limit(self, item: Item) -> int:
         return min(super().batch_limit(item), self.retries.limit(item.message))
 
+    async def _handle_unless_ending(self, batch: list[Item]) -> BaseException | None:
+        await self._await_listener()
+        return await super()._handle_unless_ending(batch)
+
+    async def _await_listener(self) -> None:
+        """Lets the listener catch up if earlier handlers may have blocked the event loop. A pause may be waiting there."""
+        while self.loop.time() >= self.listen_at:
+            calls = self.calls
+            for _ in range(LISTENER_TURNS):
+                await asyncio.sleep(0)
+            if self.calls == calls:  # no concurrent handler has blocked it again
+                self.listen_at = math.inf
+        self.calls += 1
+        self.listen_at = min(self.listen_at, self.loop.time() + LISTEN_EVERY)
+
     async def handle(self, batch: list[Item]) -> BaseException | None:
+        for item in batch:
+            item.begun = True
         await self._tell_working([item.message.fields["receipt"] for item in batch])
         return await super().handle(batch)
 

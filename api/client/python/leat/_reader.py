@@ -53,6 +53,8 @@ class Item:
     in_thread: bool = False
     """whether a thread has it, which nothing can cancel"""
     cancelled: bool = False
+    begun: bool = False
+    """whether its task has got as far as the handler; only consumers set it"""
     received: float = 0.0
     """by the clock of the event loop; only consumers set it"""
     until: float = math.inf

@@ -326,6 +326,23 @@ def a_stopping_worker_takes_nothing_for_its_free_handlers(s: Stage) -> None:
     assert new.says(3, "begin", "id") == [*later, behind] and new.said("begin", "attempt") == [1, 1, 1]
 
 
+def a_pause_takes_back_what_no_handler_has_begun(s: Stage) -> None:
+    s.declare(mode="fifo", lease="5m")
+    [running] = s.publish("", key="a", until=str(s.gate))
+    behind = s.publish("", "", key="a")
+    s.publish("", key="cancelled")
+    worker = s.start("consume")
+    worker.says(1, "begin", "id")
+    eventually(lambda: s.call("GET", "channels/{name}")["counts"]["inFlight"] == 4)
+    s.call("PATCH", "channels/{name}", {"policy": {"paused": "under repair"}})
+    eventually(lambda: s.call("GET", "channels/{name}")["counts"]["inFlight"] == 1)
+    assert s.api.cancel(s.channel, key="cancelled") == 1
+    s.call("PATCH", "channels/{name}", {"policy": {"paused": ""}})
+    s.gate.touch()
+    assert not s.dead_letters() and worker.said("end", "id") == [running, *behind]
+    assert worker.said("begin", "attempt") == [1, 1, 1]
+
+
 def prefetched_messages_leave_a_hung_worker(s: Stage) -> None:
     s.declare(lease="3s")
     [stuck] = s.publish("", until=str(s.gate))
@@ -696,6 +713,7 @@ SCENARIOS = [
     a_stopping_worker_keeps_its_key,
     a_stopping_worker_releases_what_it_has_not_started,
     a_stopping_worker_takes_nothing_for_its_free_handlers,
+    a_pause_takes_back_what_no_handler_has_begun,
     prefetched_messages_leave_a_hung_worker,
     a_snooze_uses_no_attempt,
     wrapped_and_joined_errors_keep_their_meaning,

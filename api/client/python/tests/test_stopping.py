@@ -1,9 +1,10 @@
-"""Once a reader is told to stop, no handler begins, and only what was handled is acked or committed."""
+"""Once a reader is told to stop or pause, no handler begins, and only what was handled is acked or committed."""
 
 from __future__ import annotations
 
 import asyncio
 import signal
+import time
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
@@ -74,6 +75,28 @@ def test_a_consumer_releases_what_it_has_not_begun(cut_off: CutOff, name: str) -
     assert cut_off.handled == [0, 1, 2]
     cut_off.admin.consume(name, note)
     assert attempts == dict.fromkeys(range(3, 10), 1)
+
+
+def test_no_handler_begins_after_one_has_blocked_the_loop_during_a_pause(broker: Broker, name: str) -> None:
+    handled: list[int] = []
+
+    async def pause(message: leat.Message) -> None:
+        handled.append(message.payload)
+        admin.call("PATCH", "/v1/channels/{name}", {"policy": {"paused": "under repair"}}, name=name)
+        time.sleep(1.5)  # the notice arrives meanwhile
+
+    async def main() -> None:
+        async with asyncio.timeout(60), leat.AsyncClient(broker.url) as client:
+            consuming = asyncio.create_task(client.consume(name, pause, concurrency=4))
+            while not handled or (await client.call("GET", "/v1/channels/{name}", name=name))["counts"]["inFlight"]:
+                await asyncio.sleep(0.01)
+            consuming.cancel()
+            await asyncio.wait({consuming})
+
+    with leat.Client(broker.url) as admin:
+        CutOff(admin, broker.url, name, "cancel").fill("queue")
+        asyncio.run(main())
+    assert handled == [0]
 
 
 def test_a_subscription_commits_only_what_it_has_handled(cut_off: CutOff, name: str) -> None:

@@ -73,7 +73,7 @@ const stallAfter = 100 // ms for which all handlers must be busy before deliveri
 const maxReceipts = 500 // maximum receipts per frame
 const maxFrames = 64 // maximum settlements that await their responses
 
-type Frame = Schemas['DeliveriesFrame'] | Schemas['SettledFrame'] | Schemas['RevokedFrame']
+type Frame = Schemas['DeliveriesFrame'] | Schemas['SettledFrame'] | Schemas['RevokedFrame'] | Schemas['HeartbeatFrame']
 
 export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   private readonly held = new Map<string, Held<T>>()
@@ -259,6 +259,11 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
         this.revoke(frame.receipts)
         this.start()
         break
+      case 'heartbeat':
+        if (frame.paused) {
+          this.returnWaiting()
+        }
+        break
       case 'error':
         this.refused(frame.id ?? 0, refusal(frame.problem))
     }
@@ -307,6 +312,13 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     for (const held of waiting) {
       match(held.message) ? this.release(held) : this.waiting.push(held)
     }
+  }
+
+  /** Releases all waiting messages, and refuses deliveries until they are back in the queue, to preserve their order. */
+  private returnWaiting(): void {
+    this.returning ||= this.waiting.length > 0
+    this.releaseWaiting(() => true)
+    this.tell()
   }
 
   /** Keeps later frames of a FIFO delivery from overtaking a message that comes again. */
@@ -610,12 +622,9 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   }
 
   private extend(): void {
-    // If a message has waited a whole lease period, release it to other consumers. Release all waiting messages, with
-    // deliveries paused, to preserve their order.
+    // If a message has waited a whole lease period, release it to other consumers.
     if (this.waiting.some(({ received }) => performance.now() - received >= this.lease)) {
-      this.releaseWaiting(() => true)
-      this.returning = true
-      this.tell()
+      this.returnWaiting()
     }
     // Messages whose settlements are still queued need their leases extended too.
     const sent = this.sentReceipts()

@@ -31,6 +31,40 @@ func TestAClosingSubscriberReleasesWhatItHasNotDelivered(t *testing.T) {
 	require.Equal(t, "prefetched", released.UUID)
 }
 
+func TestAPausedQueueGetsBackWhatWasNotReadFromTheChannel(t *testing.T) {
+	t.Parallel()
+	leat := setup(t)
+	_, err := leat.DeclareChannel(t.Context(), "q", api.ChannelSpec{Policy: api.PolicyPatch{Lease: new(api.Duration(time.Hour))}})
+	require.NoError(t, err)
+	pause := func(reason string) {
+		_, err := leat.AlterChannel(t.Context(), "q", api.ChannelPatch{Policy: api.PolicyPatch{Paused: &reason}})
+		require.NoError(t, err)
+	}
+	topics := pubsub.Topics{MustExist: true}
+	require.NoError(t, publisher(t, leat, topics).Publish("q", message.NewMessage("1", nil), message.NewMessage("2", nil), message.NewMessage("3", nil)))
+	messages := subscribe(t, leat, "q", pubsub.SubscriberConfig{Topics: topics, Concurrency: 2})
+	running := next(t, messages)
+
+	pause("under repair")
+	require.Eventually(t, func() bool {
+		q, err := leat.Channel(t.Context(), "q")
+		return err == nil && q.Counts.Ready == 2
+	}, timeout, 10*time.Millisecond)
+	require.NoError(t, running.Context().Err())
+	running.Ack()
+
+	pause("")
+	seen := []string{running.UUID}
+	for range 2 {
+		msg := next(t, messages)
+		received, _ := pubsub.FromContext(msg.Context())
+		require.Equal(t, 1, received.Attempt)
+		msg.Ack()
+		seen = append(seen, msg.UUID)
+	}
+	require.ElementsMatch(t, []string{"1", "2", "3"}, seen)
+}
+
 func TestAPausedGroupDeliversNothing(t *testing.T) {
 	t.Parallel()
 	leat := setup(t)
