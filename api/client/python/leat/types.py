@@ -1167,7 +1167,7 @@ class HeartbeatFrame(TypedDict):
     next: NotRequired[int]
     """streams: offset after all messages that were sent or did not match"""
     paused: NotRequired[str]
-    """streams: why the point delivers no messages now; a heartbeat follows each change at once"""
+    """streams: why the point delivers no messages now; a heartbeat follows each change at once. Queues: why the queue is paused; release the messages that no handler has begun"""
     type: Literal["heartbeat"]
     windowFull: NotRequired[bool]
     """streams: true the first time that unacknowledged messages reach windowBytes; from then on, acknowledge each message when it is processed"""
