@@ -28,7 +28,7 @@ type KeyCircuit struct {
 type CircuitCounts struct {
 	Failed         int64      `json:"failed" doc:"dead letters that died for a reason of their own, and block the key"`
 	Held           int64      `json:"held" doc:"dead letters that only wait behind the circuit"`
-	Skipped        int64      `json:"skipped" doc:"dead letters that the key has left behind; recover brings them back too, unless exceptSkipped is set"`
+	Skipped        int64      `json:"skipped" doc:"dead letters that the key has left behind; closing the circuit leaves them, unless exceptSkipped is false"`
 	HeldExpired    int64      `json:"heldExpired" doc:"those of held whose TTL has ended; they expire when they return, unless the circuit is closed with renewTtl"`
 	SkippedExpired int64      `json:"skippedExpired" doc:"those of skipped that would expire in the same way"`
 	NextExpiryAt   *time.Time `json:"nextExpiryAt,omitempty" doc:"when the TTL of the next held message ends"`
@@ -40,12 +40,19 @@ type CircuitPage struct {
 	NextCursor string       `json:"nextCursor,omitempty" doc:"absent on the last page"`
 }
 
-// CloseCircuitRequest closes a circuit.
+// CloseCircuitRequest closes a circuit. By default, the key's failed and held messages return to the queue, in order, and
+// the skipped ones stay dead letters.
 type CloseCircuitRequest struct {
-	Recover bool `json:"recover,omitempty" doc:"whether to recover the dead letters of the key, in order and before newer messages; default false: they stay dead letters"`
+	// Abandon leaves the failed and held messages behind, as skipped dead letters. The client sends it as "recover": false.
+	Abandon bool `json:"-"`
+	// ReplaySkipped also returns the skipped dead letters, out of order. The client sends it as "exceptSkipped": false.
+	ReplaySkipped bool `json:"-"`
 
-	ExceptSkipped bool `json:"exceptSkipped,omitempty" doc:"with recover: leaves out the skipped dead letters, which newer messages may have superseded"`
-	RenewTTL      bool `json:"renewTtl,omitempty" doc:"with recover: held messages get the queue's messageTtl, if any, instead of the TTL that they have kept, so that none expires now"`
+	// Recover and ExceptSkipped are true by default, so the client takes false to mean that they are not set.
+	Recover       bool `json:"recover,omitempty" doc:"default true: the key's failed and held messages return to the queue, in order and before newer messages; false abandons them, as skipped dead letters"`
+	ExceptSkipped bool `json:"exceptSkipped,omitempty" doc:"default true: the skipped dead letters stay; false recovers them too, although newer messages may have superseded them"`
+
+	RenewTTL bool `json:"renewTtl,omitempty" doc:"held messages get the queue's messageTtl, if any, instead of the TTL that they have kept, so that none expires now; needs recover"`
 }
 
 // CloseCircuitsRequest closes a page of a queue's circuits.
@@ -65,7 +72,7 @@ type CloseCircuitsResult struct {
 	Remaining  int64  `json:"remaining" doc:"dead letters that the keys of the closed circuits still have"`
 	NextCursor string `json:"nextCursor,omitempty" doc:"absent on the last page"`
 
-	Warning string `json:"warning,omitempty" doc:"present if the queue's deadLetterRetention will remove the remaining dead letters of a close without recover"`
+	Warning string `json:"warning,omitempty" doc:"present if the queue's deadLetterRetention will remove the remaining dead letters of a close with recover: false"`
 }
 
 // CircuitResult is the response to a request to open or close a circuit.
@@ -76,5 +83,5 @@ type CircuitResult struct {
 	Expired   int64 `json:"expired,omitempty" doc:"close: messages that have expired instead of being recovered, because their TTL had ended. With deadLetterExpired, they are skipped dead letters now"`
 	Skipped   int64 `json:"skipped,omitempty" doc:"close: those of messages that had been skipped"`
 
-	Warning string `json:"warning,omitempty" doc:"close: present if the queue's deadLetterRetention will remove the remaining dead letters of a close without recover"`
+	Warning string `json:"warning,omitempty" doc:"close: present if the queue's deadLetterRetention will remove the remaining dead letters of a close with recover: false"`
 }

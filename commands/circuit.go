@@ -21,7 +21,7 @@ type CircuitRequest struct {
 	Actor      string
 
 	// These two apply only when CloseCircuit recovers the dead letters.
-	ExceptSkipped bool // leaves out the dead letters that the key had skipped
+	ReplaySkipped bool // also recovers the dead letters that the key had skipped
 	RenewTTL      bool // gives held messages the queue's TTL, if any, instead of the one that they have kept
 }
 
@@ -43,8 +43,8 @@ func (b Broker) OpenCircuit(ctx context.Context, req CircuitRequest) (CircuitRes
 	return b.setCircuit(ctx, req, "open", false)
 }
 
-// CloseCircuit closes a circuit by hand. With recoverDead, the dead letters of the key wait
-// in the queue again, in order and before new messages. Otherwise they stay dead. The error
+// CloseCircuit closes a circuit by hand. With recoverDead, the failed and held messages of the key wait
+// in the queue again, in order and before new messages. Otherwise they become skipped dead letters. The error
 // is busy if an open transaction holds the key.
 //
 // In a queue with DeadLetterExpired, held messages that are past their TTL become skipped dead
@@ -84,7 +84,7 @@ select c.changed, c.messages, c.remaining, c.expired, c.skipped, c.warning
 from leat_core.set_circuit($1, $2, $3, $4, nullif($5, ''), $6, $7) c`
 
 func (b Broker) changeCircuit(ctx context.Context, queue domain.ChannelID, req CircuitRequest, state string, recoverDead bool) (result CircuitResult, err error) {
-	err = stmt.QueryRow(ctx, b.env.Pool, setCircuitSQL, []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor, req.ExceptSkipped, req.RenewTTL},
+	err = stmt.QueryRow(ctx, b.env.Pool, setCircuitSQL, []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor, !req.ReplaySkipped, req.RenewTTL},
 		&result.Changed, &result.Messages, &result.Remaining, &result.Expired, &result.Skipped, &result.Warning)
 	if core.IsGone(err) {
 		b.env.Channels.Forget(req.Queue)
@@ -99,9 +99,6 @@ func (r CircuitRequest) check(recoverDead bool) error {
 	var f check.Faults
 	f.Label("actor", r.Actor)
 	f.Key(-1, "routingKey", r.RoutingKey)
-	if r.ExceptSkipped && !recoverDead {
-		f.Invalid(-1, "exceptSkipped", "needs recover")
-	}
 	if r.RenewTTL && !recoverDead {
 		f.Invalid(-1, "renewTtl", "needs recover")
 	}
@@ -119,7 +116,7 @@ type CloseCircuitsRequest struct {
 	Queue         string
 	Actor         string
 	Recover       bool   // whether to recover the dead letters of their keys
-	ExceptSkipped bool   // as in CircuitRequest
+	ReplaySkipped bool   // as in CircuitRequest
 	RenewTTL      bool   // as in CircuitRequest
 	Cursor        string // NextCursor of the previous page
 	Limit         int    // most circuits of the page, up to 1000; default 100
@@ -204,6 +201,6 @@ func (r CloseCircuitsRequest) firstCircuit() (CircuitRequest, error) {
 	if r.Limit < 0 || r.Limit > maxCircuitsPage {
 		f.Invalid(-1, "limit", "must be from 1 to %d", maxCircuitsPage)
 	}
-	first := CircuitRequest{Queue: r.Queue, RoutingKey: string(key), Actor: r.Actor, ExceptSkipped: r.ExceptSkipped, RenewTTL: r.RenewTTL}
+	first := CircuitRequest{Queue: r.Queue, RoutingKey: string(key), Actor: r.Actor, ReplaySkipped: r.ReplaySkipped, RenewTTL: r.RenewTTL}
 	return first, cmp.Or(f.Err(), first.check(r.Recover))
 }

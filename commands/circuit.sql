@@ -2,11 +2,11 @@
 -- it was already in that state. Opening a circuit that a failure has opened is a change: it no longer closes by itself.
 --
 -- Opening dead-letters the waiting messages of the key, and counts them in messages. Closing returns its dead letters to
--- the queue if recover is true: leat_core.end_circuit explains messages, expired and skipped. The column remaining counts the
+-- the queue unless recover is false: leat_core.end_circuit explains messages, expired and skipped. The column remaining counts the
 -- dead letters left after closing, which newer messages will overtake, and warning is '' unless the call has closed the circuit
 -- without them, and retention will remove them. Closing waits at most 2 seconds for uncommitted publishes.
 create function leat_core.set_circuit(queue text, routing_key text, state text, recover boolean, actor text,
-    except_skipped boolean default false, renew_ttl boolean default false,
+    except_skipped boolean default true, renew_ttl boolean default false,
     out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint, out warning text)
 language plpgsql
 set search_path = ''
@@ -54,20 +54,20 @@ begin
 end
 $$;
 
--- Checks the options of a close, and returns the kinds of dead letter that it recovers.
+-- Checks the options of a close, and returns the kinds of dead letter that it recovers. A null option has its default.
 create function leat_core.recovered_kinds(recover boolean, except_skipped boolean, renew_ttl boolean) returns text[]
 language plpgsql immutable as $$
 begin
-    if recover then
-        return case when except_skipped then '{failed,held}'::text[] else '{failed,held,skipped}' end;
-    elsif except_skipped or renew_ttl then
-        raise exception 'except_skipped and renew_ttl need recover' using errcode = 'LE003', column = 'recover';
+    if recover is not false then
+        return case when except_skipped is not false then '{failed,held}'::text[] else '{failed,held,skipped}' end;
+    elsif renew_ttl then
+        raise exception 'renew_ttl needs recover' using errcode = 'LE003', column = 'recover';
     end if;
     return '{}';
 end
 $$;
 
--- Returns the routing keys of a queue whose circuits are not closed, in order, from a key on.
+-- Returns the routing keys of a queue whose circuits are not closed, in order, from a key on. most may be null.
 create function leat_core.blocked_keys(queue integer, first_key text, most integer) returns text[]
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
     select array(
@@ -84,7 +84,7 @@ language sql security definer set search_path = '' as $$
 $$;
 comment on function leat.open_circuit is 'Opens the circuit of a routing key: its waiting messages become dead letters.';
 
-create function leat.close_circuit(queue text, routing_key text, recover boolean default false, actor text default null,
+create function leat.close_circuit(queue text, routing_key text, recover boolean default true, actor text default null,
     out changed boolean, out messages bigint, out remaining bigint)
 language plpgsql security definer set search_path = '' as $$
 declare
@@ -102,18 +102,18 @@ begin
     remaining := closed.remaining;
 end
 $$;
-comment on function leat.close_circuit is 'Closes the circuit of a routing key, and recovers its dead letters if recover is true.';
+comment on function leat.close_circuit is 'Closes the circuit of a routing key, and recovers its failed and held dead letters, unless recover is false.';
 
-create function leat.recover_circuit(queue text, routing_key text, except_skipped boolean default false, renew_ttl boolean default false,
+create function leat.recover_circuit(queue text, routing_key text, except_skipped boolean default true, renew_ttl boolean default false,
     actor text default null, out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint)
 language sql security definer set search_path = '' as $$
     select c.changed, c.messages, c.remaining, c.expired, c.skipped
     from leat_core.set_circuit(queue, routing_key, 'closed', true, leat_core.sql_actor(actor), except_skipped, renew_ttl) c
 $$;
-comment on function leat.recover_circuit is 'Closes the circuit of a routing key, recovers its dead letters, and also counts those that have expired or had been skipped.';
+comment on function leat.recover_circuit is 'Closes the circuit of a routing key, recovers its failed and held dead letters, and also counts those that have expired. With except_skipped => false, it recovers the skipped ones too.';
 
 -- Closes a page of a queue's circuits, in the order of their keys. For the next page, pass the last key as after.
-create function leat.close_circuits(queue text, recover boolean default false, except_skipped boolean default false, renew_ttl boolean default false,
+create function leat.close_circuits(queue text, recover boolean default true, except_skipped boolean default true, renew_ttl boolean default false,
     after text default null, max integer default 100, actor text default null)
 returns table (routing_key text, changed boolean, messages bigint, remaining bigint, expired bigint, skipped bigint)
 language plpgsql security definer set search_path = '' set lock_timeout = '2s' as $$

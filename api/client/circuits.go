@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"net/url"
 
@@ -34,14 +35,40 @@ func (c *Client) OpenCircuit(ctx context.Context, queue, routingKey string) (api
 	return c.postCircuitAction(ctx, queue, routingKey, "open", nil)
 }
 
-// CloseCircuit closes the circuit of a routing key.
+// CloseCircuit closes the circuit of a routing key. With the zero request, its failed and held messages return to the queue,
+// in order, and the skipped ones do not.
 func (c *Client) CloseCircuit(ctx context.Context, queue, routingKey string, r api.CloseCircuitRequest) (api.CircuitResult, error) {
-	return c.postCircuitAction(ctx, queue, routingKey, "close", r)
+	body, err := closeBodyOf(api.CloseCircuitsRequest{CloseCircuitRequest: r})
+	if err != nil {
+		return api.CircuitResult{}, err
+	}
+	return c.postCircuitAction(ctx, queue, routingKey, "close", body)
 }
 
 // CloseCircuits closes a page of a queue's circuits. To close them all, repeat it with the result's NextCursor until that is empty.
 func (c *Client) CloseCircuits(ctx context.Context, queue string, r api.CloseCircuitsRequest) (api.CloseCircuitsResult, error) {
-	return call[api.CloseCircuitsResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "queues", queue, "circuits", "close-all"}, body: r})
+	body, err := closeBodyOf(r)
+	if err != nil {
+		return api.CloseCircuitsResult{}, err
+	}
+	return call[api.CloseCircuitsResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "queues", queue, "circuits", "close-all"}, body: body})
+}
+
+// closeBody spells out what becomes of the dead letters, because the defaults depend on the broker's release.
+type closeBody struct {
+	api.CloseCircuitsRequest
+	Recover       bool `json:"recover"`
+	ExceptSkipped bool `json:"exceptSkipped"`
+}
+
+func closeBodyOf(r api.CloseCircuitsRequest) (closeBody, error) {
+	switch {
+	case r.Abandon && (r.Recover || r.ReplaySkipped):
+		return closeBody{}, errors.New("close a circuit: Abandon excludes Recover and ReplaySkipped")
+	case r.ReplaySkipped && r.ExceptSkipped:
+		return closeBody{}, errors.New("close a circuit: ReplaySkipped excludes ExceptSkipped")
+	}
+	return closeBody{CloseCircuitsRequest: r, Recover: !r.Abandon, ExceptSkipped: !r.Abandon && !r.ReplaySkipped}, nil
 }
 
 func (c *Client) postCircuitAction(ctx context.Context, queue, routingKey, verb string, body any) (api.CircuitResult, error) {

@@ -107,7 +107,7 @@ func ExampleClient_CloseCircuit() {
 	}
 	check(leat.Consume(ctx, "parcels", client.ConsumeConfig{}, client.Typed(faulty)))
 
-	_, err = leat.CloseCircuit(ctx, "parcels", "parcel-7", api.CloseCircuitRequest{Recover: true, ExceptSkipped: true})
+	_, err = leat.CloseCircuit(ctx, "parcels", "parcel-7", api.CloseCircuitRequest{})
 	check(err)
 	fixed := func(_ context.Context, _ api.Delivery, step string) error {
 		fmt.Println(step)

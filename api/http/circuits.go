@@ -75,7 +75,7 @@ func circuitOf(q queries.Circuit) api.KeyCircuit {
 
 const (
 	openCircuitSummary  = "Open a circuit breaker: dead-letter all waiting and new messages of the routing key"
-	closeCircuitSummary = "Close a circuit, and recover the dead letters of the routing key if asked to"
+	closeCircuitSummary = "Close a circuit, and return the failed and held messages of the routing key, in order"
 	circuitResponseDoc  = "The circuit is in this state now."
 )
 
@@ -117,16 +117,18 @@ func (s *server) openCircuit(c *call) error {
 	return c.respond(http.StatusOK, api.CircuitResult(result))
 }
 
+var closeCircuitDefaults = api.CloseCircuitRequest{Recover: true, ExceptSkipped: true}
+
 func (s *server) closeCircuit(c *call) error {
 	request, err := circuitRequest(c)
 	if err != nil {
 		return err
 	}
-	var wire api.CloseCircuitRequest
+	wire := closeCircuitDefaults
 	if err := c.decodeBody(&wire); err != nil {
 		return err
 	}
-	request.ExceptSkipped = wire.ExceptSkipped
+	request.ReplaySkipped = !wire.ExceptSkipped
 	request.RenewTTL = wire.RenewTTL
 	result, err := s.Commands.CloseCircuit(c.ctx(), request, wire.Recover)
 	if err != nil {
@@ -143,12 +145,12 @@ var closeCircuitsDoc = operation{
 }
 
 func (s *server) closeCircuits(c *call) error {
-	var wire api.CloseCircuitsRequest
+	wire := api.CloseCircuitsRequest{CloseCircuitRequest: closeCircuitDefaults}
 	if err := c.decodeBody(&wire); err != nil {
 		return err
 	}
 	result, err := s.Commands.CloseCircuits(c.ctx(), commands.CloseCircuitsRequest{
-		Queue: c.nameParam(), Actor: c.actor, Recover: wire.Recover, ExceptSkipped: wire.ExceptSkipped, RenewTTL: wire.RenewTTL,
+		Queue: c.nameParam(), Actor: c.actor, Recover: wire.Recover, ReplaySkipped: !wire.ExceptSkipped, RenewTTL: wire.RenewTTL,
 		Cursor: wire.Cursor, Limit: wire.Limit,
 	})
 	if err != nil {

@@ -3,6 +3,8 @@ package httpapi_test
 import (
 	"net/http"
 	"net/url"
+	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -53,7 +55,7 @@ func TestG5Circuits(t *testing.T) {
 	require.NoError(t, err)
 	defer broker.Close()
 	for _, key := range keys {
-		result, err := broker.CloseCircuit(t.Context(), "f", key, api.CloseCircuitRequest{Recover: key == "open"})
+		result, err := broker.CloseCircuit(t.Context(), "f", key, api.CloseCircuitRequest{Abandon: key != "open"})
 		require.NoError(t, err)
 		require.True(t, result.Changed)
 		require.Equal(t, key == "open", result.Messages == 3)
@@ -99,4 +101,36 @@ func TestG5Circuits(t *testing.T) {
 		require.Equal(t, field, p.Errors[0].Field, query)
 	}
 	require.Equal(t, domain.ChannelNotFound, s.call(http.MethodGet, "/v1/circuits?channel=nope", "").problem().Code)
+}
+
+// Only a caller who asks for it abandons a key's messages, or replays its skipped ones.
+func TestCloseCircuitDefaults(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	broker, err := client.New(s.url, client.Options{})
+	require.NoError(t, err)
+	defer broker.Close()
+	// Each call leaves a new queue with one skipped and two held messages, and returns its name.
+	queues := 0
+	block := func() string {
+		queues++
+		queue := "q" + strconv.Itoa(queues)
+		s.declare(queue, `{"mode": "fifo"}`)
+		s.sql(strings.ReplaceAll(`select (leat.open_circuit('@', 'k'), leat.publish('@', '1', 'k'), leat.close_circuit('@', 'k', false),
+			leat.open_circuit('@', 'k'), leat.publish('@', '2', 'k'), leat.publish('@', '3', 'k'))::text`, "@", queue))
+		return queue
+	}
+	for body, recovered := range map[string]int64{``: 2, `{"recover": null}`: 2, `{"recover": true}`: 2, `{"recover": false}`: 0, `{"exceptSkipped": false}`: 3} {
+		for _, path := range []string{"k/close", "close-all"} {
+			result := read[api.CloseCircuitsResult](s.must(200, "POST", "/v1/queues/"+block()+"/circuits/"+path, body))
+			require.Equal(t, []int64{recovered, 3 - recovered}, []int64{result.Messages, result.Remaining}, "%s %s", path, body)
+		}
+	}
+	for request, recovered := range map[api.CloseCircuitRequest]int64{{}: 2, {Recover: true}: 2, {Abandon: true}: 0, {ReplaySkipped: true}: 3} {
+		result, err := broker.CloseCircuit(t.Context(), block(), "k", request)
+		require.NoError(t, err)
+		require.Equal(t, recovered, result.Messages, "%+v", request)
+	}
+	_, err = broker.CloseCircuit(t.Context(), "q1", "k", api.CloseCircuitRequest{Abandon: true, Recover: true})
+	require.ErrorContains(t, err, "Abandon excludes Recover")
 }

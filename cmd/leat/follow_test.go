@@ -62,12 +62,12 @@ func TestFollowOneMessage(t *testing.T) {
 	require.Equal(t, first.MessageID, dead[0].MessageID)
 	require.Equal(t, "circuit_open", dead[1].Reason)
 
-	// Closing the circuit lets the key continue without the dead letter.
+	// Closing the circuit without recovery lets the key continue without the dead letter.
 	require.Contains(t, broker.Leat("circuit", "list"), "customer-1")
 	require.Regexp(t, `open circuits +1\n`, broker.Leat("channel", "show", "orders"))
 	require.Regexp(t, `open circuits +1: leat circuit list`, broker.Leat("status"))
 	require.Regexp(t, `dead letters kept +forever`, broker.Leat("channel", "show", "orders"))
-	broker.Leat("circuit", "close", "orders", "customer-1")
+	broker.Leat("circuit", "close", "orders", "customer-1", "--recover=false")
 	broker.Leat("dead-letters", "recover", "orders", "--reason", "circuit_open")
 	require.NotContains(t, broker.Leat("circuit", "list"), "customer-1")
 

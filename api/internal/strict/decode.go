@@ -24,6 +24,7 @@ var (
 	messageOptions      = optionsWith()
 	requestUnmarshalers = json.JoinUnmarshalers(
 		json.UnmarshalFromFunc(rejectNullItem[string]),
+		json.UnmarshalFromFunc(keepDefaultIfNull[bool]),
 		json.UnmarshalFromFunc(keepDefaultIfNull[int]),
 		json.UnmarshalFromFunc(keepDefaultIfNull[spec.Duration]),
 		policyUnmarshalers,

@@ -12,7 +12,7 @@ type Counts = Omit<Closed, 'warning'>
 
 /** The request for a dialog with Expiries. Skipped dead letters stay, so that an old message cannot overwrite a newer one. */
 export const closingOf = (recover: boolean, shown: FormData): Closing =>
-  recover ? { recover, exceptSkipped: true, renewTtl: shown.has('renewTtl') } : { recover }
+  recover ? { renewTtl: shown.has('renewTtl') } : { recover }
 
 export const closeCircuit = ({ channel, routingKey }: Circuit, body: Closing, signal: AbortSignal) =>
   call('post', '/v1/queues/{name}/circuits/close', { path: { name: channel }, query: { routingKey }, body }, { signal })

@@ -90,7 +90,7 @@ func addExpiryAdvice(t *table, circuits []api.KeyCircuit) {
 	for _, k := range circuits {
 		if k.Counts != nil && k.Counts.HeldExpired > 0 {
 			t.row("Held messages that have expired will not be delivered. To keep them, close their circuit with a new TTL before its next try:\n  " +
-				literal.ShellCommand("leat circuit close", []string{k.Channel, k.RoutingKey}, "--recover", "--except-skipped", "--renew-ttl"))
+				literal.ShellCommand("leat circuit close", []string{k.Channel, k.RoutingKey}, "--renew-ttl"))
 			return
 		}
 	}
@@ -100,7 +100,7 @@ func addExpiryAdvice(t *table, circuits []api.KeyCircuit) {
 func resumeAdvice(queue, key string) string {
 	return "Waiting for the circuit's probe is usually enough: see NEXT TRY in leat circuit list.\n" +
 		"To close it now, and recover its messages in order: " +
-		literal.ShellCommand("leat circuit close", []string{queue, key}, "--recover", "--except-skipped")
+		literal.ShellCommand("leat circuit close", []string{queue, key})
 }
 
 func circuitOpenCommand(c *cli) *cobra.Command {
@@ -126,26 +126,27 @@ func circuitCloseCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "close <queue> [routing-key]",
 		Short: "Close a circuit breaker: resume delivery for the routing key",
-		Long: "Close a circuit breaker: resume delivery for the routing key. After an outage, waiting for the circuit's probe\n" +
-			"is usually enough. Without --recover, the key skips its dead letters. leat circuit list shows what\n" +
-			"--recover would bring back, and what would expire.",
-		Example: `  leat circuit close orders ann --recover --except-skipped
-  leat circuit close orders --all --recover --except-skipped`,
+		Long: "Close a circuit breaker: resume delivery for the routing key. Its failed and held messages return to the queue,\n" +
+			"in order, and its skipped dead letters stay. leat circuit list shows what would return, and what would expire.\n" +
+			"After an outage, waiting for the circuit's probe is usually enough.",
+		Example: `  leat circuit close orders ann
+  leat circuit close orders --all
+  leat circuit close orders ann --recover=false`,
 	}
-	var req api.CloseCircuitRequest
 	flags := cmd.Flags()
 	all := flags.Bool("all", false, "close all circuits of the queue, also those that were opened by hand")
-	flags.BoolVar(&req.Recover, "recover", false, "also recover the dead letters of the key, in order and before newer messages")
-	flags.BoolVar(&req.ExceptSkipped, "except-skipped", false, "with --recover: leave out the dead letters that the key had skipped earlier")
-	flags.BoolVar(&req.RenewTTL, "renew-ttl", false, "with --recover: give held messages the queue's TTL anew, or none, so that they do not expire now")
+	recovers := flags.Bool("recover", true, "return the failed and held messages; --recover=false abandons them, as skipped dead letters")
+	exceptSkipped := flags.Bool("except-skipped", true, "leave the skipped dead letters; --except-skipped=false replays them too, out of order")
+	renewTTL := flags.Bool("renew-ttl", false, "give held messages the queue's TTL anew, or none, so that they do not expire now")
 	cmd.RunE = c.withBroker(func(c *call) error {
+		req := api.CloseCircuitRequest{Abandon: !*recovers, ReplaySkipped: *recovers && !*exceptSkipped, RenewTTL: *renewTTL}
 		switch {
 		case *all && len(c.args) > 1:
 			return usageErrorf(cmd, "a routing key and --all exclude each other")
 		case !*all && len(c.args) < 2:
 			return usageErrorf(cmd, "%s needs <routing-key> or --all", cmd.CommandPath())
-		case !req.Recover && (req.ExceptSkipped || req.RenewTTL):
-			return usageErrorf(cmd, "--except-skipped and --renew-ttl need --recover")
+		case req.Abandon && req.RenewTTL:
+			return usageErrorf(cmd, "--renew-ttl and --recover=false exclude each other")
 		case *all:
 			return closeAllCircuits(c, req)
 		}
@@ -165,11 +166,11 @@ func closeCircuit(c *call, req api.CloseCircuitRequest) error {
 	}
 	switch {
 	case result.Remaining == 0:
-	case req.ExceptSkipped: // recovering them is what the user wanted to avoid
+	case !req.Abandon: // recovering them would break the key's order
 		text += remainingText(result.Remaining, c.args[0], "--key", c.args[1])
 	default:
-		text += fmt.Sprintf("\n%d dead letters of the key remain, and newer messages overtake them. Recover them with:\n"+
-			"  %s", result.Remaining, shellCommand("leat dead-letters recover", c.args[0], "--key", c.args[1]))
+		text += fmt.Sprintf("\n%s left, which newer messages overtake. To recover the key's dead letters:\n  %s",
+			pluralize(result.Remaining, "skipped dead letter"), shellCommand("leat dead-letters recover", c.args[0], "--key", c.args[1]))
 	}
 	c.warn(c.args[0], result.Warning)
 	return c.printResult(result, "%s", text)
@@ -180,9 +181,7 @@ func closeAllCircuits(c *call, each api.CloseCircuitRequest) error {
 	summary := func() string {
 		return pluralize(total.Closed, "circuit") + " closed; " + closeOutcomeText(total.Messages, total.Skipped, total.Expired)
 	}
-	if !each.Recover {
-		defer warnOfSkipped(c, &total) // also after an error, because the circuits of earlier pages stay closed
-	}
+	defer func() { c.warn(c.args[0], total.Warning) }() // also after an error, because the circuits of earlier pages stay closed
 	req := api.CloseCircuitsRequest{CloseCircuitRequest: each}
 	for {
 		page, err := c.broker.CloseCircuits(c.ctx(), c.args[0], req)
@@ -215,18 +214,6 @@ func closeAllCircuits(c *call, each api.CloseCircuitRequest) error {
 		return fmt.Errorf("open transactions kept %s from closing: run the command again when they have ended", pluralize(total.Busy, "circuit"))
 	}
 	return nil
-}
-
-// warnOfSkipped tells a user who has closed all circuits without --recover that this has not resumed their messages.
-func warnOfSkipped(c *call, total *api.CloseCircuitsResult) {
-	if total.Remaining == 0 {
-		return
-	}
-	queue := c.args[0]
-	// Recovering by key or with --all would also bring back what the keys had skipped long ago.
-	c.warn(queue, fmt.Sprintf("Without --recover, the keys go on without their %s. List them, and recover those that you still want:\n  %s\n  %s",
-		pluralize(total.Remaining, "dead letter"), shellCommand("leat dead-letters list", queue), shellCommand("leat dead-letters recover", queue, "--id", "ID")))
-	c.warn(queue, total.Warning)
 }
 
 // closeOutcomeText says what has become of the dead letters that a close was to recover.

@@ -330,7 +330,8 @@ func circuitAdvice(queue string, key *string, intoQueue bool) string {
 		text += "List the keys: leat circuit list --queue=" + literal.ShellWord(queue) + "\n"
 	}
 	if !intoQueue {
-		return text + "Close a circuit, and then run this command again: " + literal.ShellCommand("leat circuit close", []string{queue, *key})
+		return text + "Close a circuit without recovering its messages, and then run this command again: " +
+			literal.ShellCommand("leat circuit close", []string{queue, *key}, "--recover=false")
 	}
 	return text + resumeAdvice(queue, *key)
 }

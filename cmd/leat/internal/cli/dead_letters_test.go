@@ -57,7 +57,7 @@ func TestRecoveryBehindACircuit(t *testing.T) {
 	broker.Leat("publish", "orders", "1", "--key", "ann")
 	broker.Leat("nack", "orders", broker.Take("orders").Receipt, "--action", "deadLetter")
 
-	require.Regexp(t, `(?s)^0 recovered.*leat circuit list --queue=orders\n.*leat circuit close orders KEY --recover --except-skipped\n$`,
+	require.Regexp(t, `(?s)^0 recovered.*leat circuit list --queue=orders\n.*leat circuit close orders KEY\n$`,
 		broker.Leat("dead-letters", "recover", "orders", "--all"))
 	_, advice, _ := strings.Cut(broker.Leat("dead-letters", "recover", "orders", "--key", "ann"), ": leat ")
 	broker.Leat(strings.Fields(advice)...)
