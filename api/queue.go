@@ -108,8 +108,9 @@ type WaitingMessage struct {
 
 // PurgeResult is the response to a purge.
 type PurgeResult struct {
-	Purged  int64  `json:"purged" doc:"number of messages that were removed"`
-	Warning string `json:"warning,omitempty" doc:"present if dead letters stay behind an open circuit, which may deliver them later"`
+	Purged   int64  `json:"purged" doc:"number of messages that were removed, including those that circuits held"`
+	InFlight int64  `json:"inFlight,omitempty" doc:"number of messages that were left, because consumers have them"`
+	Warning  string `json:"warning,omitempty" doc:"present if messages were left in flight"`
 }
 
 // CancelRequest names the routing key whose waiting messages are cancelled.
@@ -119,8 +120,9 @@ type CancelRequest struct {
 
 // CancelResult is the response to a CancelRequest.
 type CancelResult struct {
-	Cancelled int64  `json:"cancelled" doc:"number of messages that were removed; 0 if none was waiting"`
-	Warning   string `json:"warning,omitempty" doc:"present if dead letters stay behind an open circuit, which may deliver them later"`
+	Cancelled int64  `json:"cancelled" doc:"number of messages that were removed, including those that a circuit held; 0 if none was waiting"`
+	InFlight  int64  `json:"inFlight,omitempty" doc:"number of the key's messages that were left, because consumers have them; not counted by a transaction that also publishes to the queue"`
+	Warning   string `json:"warning,omitempty" doc:"present if inFlight is"`
 }
 
 // RelieveRequest names a consumer whose messages are to go to other consumers.

@@ -36,8 +36,8 @@ func (b Broker) AlterMessage(
 	return b.alterWaitingMessage(ctx, actor, queue, id, eventstore.MessageAltered, patch)
 }
 
-// CancelMessage removes a waiting message from its queue. If the message is not ready or delayed, the error is
-// message_not_waiting.
+// CancelMessage removes a waiting message from its queue. If the message is not ready, delayed or held by a circuit, the
+// error is message_not_waiting.
 func (b Broker) CancelMessage(ctx context.Context, actor, queue string, id domain.MessageID) error {
 	_, err := b.alterWaitingMessage(ctx, actor, queue, id, eventstore.MessagePurged, MessagePatch{})
 	return err
@@ -45,7 +45,7 @@ func (b Broker) CancelMessage(ctx context.Context, actor, queue string, id domai
 
 // CancelInFlight is CancelMessage, but also removes a message that is in flight, and revokes its lease. No retry or dead
 // letter follows, and no circuit counts it. A consumer on another broker is told within about a second. If the message is a
-// dead letter or has left the queue, the error is message_not_waiting.
+// failed or skipped dead letter, or has left the queue, the error is message_not_waiting.
 func (b Broker) CancelInFlight(ctx context.Context, actor, queue string, id domain.MessageID) error {
 	return b.deliverer.CancelInFlight(ctx, actor, queue, id)
 }

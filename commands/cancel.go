@@ -20,24 +20,24 @@ type CancelRequest struct {
 	RoutingKey string // must not be empty
 }
 
-// Cancel removes the ready and delayed messages of a routing key, and returns their number, which may be 0. It leaves
-// in-flight messages and dead letters alone. If another transaction has locked the key, Cancel waits with the same
-// timeout as a publish, and then fails with the error code busy.
-func (b Broker) Cancel(ctx context.Context, req CancelRequest) (int64, error) {
-	cancelled, _, err := b.CancelWithWarning(ctx, req)
-	return cancelled, err
+// Removal is the result of a cancellation by key, or of a purge.
+type Removal struct {
+	Removed  int64
+	InFlight int64 // selected messages that stay, because consumers have them
 }
 
-// CancelWithWarning is Cancel, and also returns a warning if messages stay behind the key's circuit.
-func (b Broker) CancelWithWarning(ctx context.Context, req CancelRequest) (cancelled int64, warning string, err error) {
+// Cancel removes the ready and delayed messages of a routing key, and those that its circuit holds. It leaves
+// in-flight messages and other dead letters alone. If another transaction has locked the key, Cancel waits with the same
+// timeout as a publish, and then fails with the error code busy.
+func (b Broker) Cancel(ctx context.Context, req CancelRequest) (Removal, error) {
 	if _, err := b.checkCancel(ctx, req); err != nil { // validate here, so that errors refer to this request and not to a Transaction
-		return 0, "", err
+		return Removal{}, err
 	}
 	result, err := b.Transact(ctx, Transaction{Cancel: []CancelRequest{req}})
 	if err != nil {
-		return 0, "", err
+		return Removal{}, err
 	}
-	return result.Cancel[0], result.CancelWarnings[0], nil
+	return result.Cancel[0], nil
 }
 
 // checkCancel validates a request, and returns its queue.
@@ -69,7 +69,7 @@ func cancelAndPublish(
 				return result, stmt.NotExecuted(err)
 			}
 		}
-		if result.Cancel, result.CancelWarnings, err = cancelAll(ctx, attempt, t.Cancel, skip); err != nil {
+		if result.Cancel, err = cancelAll(ctx, attempt, t, skip); err != nil {
 			return result, err
 		}
 		if result.Publish, err = writePublishes(ctx, attempt, t.Publish, staged, cause); err != nil {
@@ -77,7 +77,7 @@ func cancelAndPublish(
 		}
 		retry := false
 		for i, req := range t.Cancel {
-			if result.Cancel[i] > 0 && (allDuplicates(result.Publish) || hasDuplicateWithKey(t.Publish, result.Publish, req.RoutingKey)) {
+			if result.Cancel[i].Removed > 0 && (allDuplicates(result.Publish) || hasDuplicateWithKey(t.Publish, result.Publish, req.RoutingKey)) {
 				skip[i] = true
 				retry = true
 			}
@@ -109,14 +109,15 @@ func hasDuplicateWithKey(requests []PublishRequest, results []PublishResult, key
 }
 
 const cancelSQL = `-- commands.cancel
-select leat_core.cancel_key(c.id, $2, nullif($3, '')), leat_core.held_warning(c.id, $2)
+select leat_core.cancel_key(c.id, $2, nullif($3, '')), case when $4 then leat_core.count_in_flight(c.id, $2) else 0 end
 from leat_core.live_channel($1, kind => 'queue') c`
 
-// cancelAll runs the cancellations, and returns how many messages each one removed, and its warning. It locks the routing
-// keys in a fixed order, to avoid deadlocks.
-func cancelAll(ctx context.Context, tx pgx.Tx, requests []CancelRequest, skip []bool) ([]int64, []string, error) {
+// cancelAll runs a transaction's cancellations. It locks the routing keys in a fixed order, to avoid deadlocks. A replacement
+// does not count the messages in flight, because its cost would then grow with them.
+func cancelAll(ctx context.Context, tx pgx.Tx, t Transaction, skip []bool) ([]Removal, error) {
+	requests := t.Cancel
 	if len(requests) == 0 {
-		return nil, nil, nil
+		return nil, nil
 	}
 	order := make([]int, len(requests))
 	for i := range order {
@@ -125,16 +126,17 @@ func cancelAll(ctx context.Context, tx pgx.Tx, requests []CancelRequest, skip []
 	slices.SortStableFunc(order, func(i, j int) int {
 		return cmp.Or(cmp.Compare(requests[i].Queue, requests[j].Queue), cmp.Compare(requests[i].RoutingKey, requests[j].RoutingKey))
 	})
-	counts := make([]int64, len(requests))
-	warnings := make([]string, len(requests))
+	results := make([]Removal, len(requests))
 	for _, i := range order {
 		if skip[i] {
 			continue
 		}
 		req := requests[i]
-		if err := stmt.QueryRow(ctx, tx, cancelSQL, []any{req.Queue, req.RoutingKey, req.Actor}, &counts[i], &warnings[i]); err != nil {
-			return nil, nil, stmt.NotExecuted(err)
+		replaces := slices.ContainsFunc(t.Publish, func(p PublishRequest) bool { return p.Channel == req.Queue })
+		args := []any{req.Queue, req.RoutingKey, req.Actor, !replaces}
+		if err := stmt.QueryRow(ctx, tx, cancelSQL, args, &results[i].Removed, &results[i].InFlight); err != nil {
+			return nil, stmt.NotExecuted(err)
 		}
 	}
-	return counts, warnings, nil
+	return results, nil
 }

@@ -4,7 +4,6 @@ language plpgsql security definer set search_path = '' as $$
 declare
     channel   leat.channels := leat_core.live_channel(queue, kind => 'queue');
     cancelled bigint;
-    warning   text;
 begin
     if (octet_length(routing_key) between 1 and 255) is not true then
         raise exception 'routingKey must have 1 to 255 bytes' using errcode = 'LE003', column = 'routingKey';
@@ -13,11 +12,7 @@ begin
     if cancelled > 0 then -- wake consumers: they may have skipped other messages in the rows locked here
         perform leat_core.wake(array[channel.id]);
     end if;
-    warning := leat_core.held_warning(channel.id, routing_key collate "default");
-    if warning <> '' then
-        raise notice '%', warning;
-    end if;
     return cancelled;
 end
 $$;
-comment on function leat.cancel is 'Removes the ready and delayed messages of a routing key, and returns their number. Messages in flight and dead letters stay.';
+comment on function leat.cancel is 'Removes the ready, delayed and held messages of a routing key, and returns their number. Messages in flight and other dead letters stay.';

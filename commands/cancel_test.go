@@ -19,7 +19,7 @@ func (b broker) cancelKey(queue, key string) int {
 	b.t.Helper()
 	cancelled, err := b.Cancel(ctx, commands.CancelRequest{Queue: queue, Actor: "ann", RoutingKey: key})
 	require.NoError(b.t, err)
-	return int(cancelled)
+	return int(cancelled.Removed)
 }
 
 func (b broker) execute(sql string, args ...any) {
@@ -132,10 +132,13 @@ func TestRetriedReplacementKeepsItsMessage(t *testing.T) {
 	b.declare("q", spec.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "k", "old")
 	request := replacement("q", commands.Message{RoutingKey: "k", Payload: []byte("new"), DedupID: "d"})
-	transact := func() []int64 {
+	transact := func() (removed []int64) {
 		result, err := b.Transact(ctx, request)
 		require.NoError(t, err)
-		return result.Cancel
+		for _, part := range result.Cancel {
+			removed = append(removed, part.Removed)
+		}
+		return removed
 	}
 	require.Equal(t, []int64{1}, transact())
 	require.Equal(t, []int64{0}, transact())

@@ -21,10 +21,10 @@ func TestCloseCircuitCounts(t *testing.T) {
 		want         commands.CircuitResult
 		delivered    []string
 	}{
-		"all":               {false, commands.CircuitRequest{}, commands.CircuitResult{Messages: 3, Expired: 1, Skipped: 1}, []string{"old", "create", "pay"}},
-		"except skipped":    {false, commands.CircuitRequest{ExceptSkipped: true}, commands.CircuitResult{Messages: 2, Expired: 1, Remaining: 1}, []string{"create", "pay"}},
-		"deadLetterExpired": {true, commands.CircuitRequest{ExceptSkipped: true}, commands.CircuitResult{Messages: 2, Expired: 1, Remaining: 2}, []string{"create", "pay"}},
-		"a new TTL":         {false, commands.CircuitRequest{RenewTTL: true}, commands.CircuitResult{Messages: 4, Skipped: 1}, []string{"old", "create", "late", "pay"}},
+		"all":               {false, commands.CircuitRequest{ReplaySkipped: true}, commands.CircuitResult{Messages: 3, Expired: 1, Skipped: 1}, []string{"old", "create", "pay"}},
+		"default":           {false, commands.CircuitRequest{}, commands.CircuitResult{Messages: 2, Expired: 1, Remaining: 1}, []string{"create", "pay"}},
+		"deadLetterExpired": {true, commands.CircuitRequest{}, commands.CircuitResult{Messages: 2, Expired: 1, Remaining: 2}, []string{"create", "pay"}},
+		"a new TTL":         {false, commands.CircuitRequest{RenewTTL: true}, commands.CircuitResult{Messages: 3, Remaining: 1}, []string{"create", "late", "pay"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -57,12 +57,38 @@ func TestCircuitsInSQLKeepTheirColumns(t *testing.T) {
 	b.publishTexts("f", "k", "old")
 	b.reject(b.take("f", "k"))
 	require.Equal(t, []string{"10"}, texts(t, b.pool, `select count(*)::text from leat.dead_letters d, jsonb_object_keys(to_jsonb(d))`))
-	require.Equal(t, []string{"(t,0,1)"}, texts(t, b.pool, `select leat.close_circuit('f', 'k')::text`))
+	require.Equal(t, []string{"(t,0,1)"}, texts(t, b.pool, `select leat.close_circuit('f', 'k', recover => false)::text`))
 
 	b.publishTexts("f", "k", "create", "pay")
 	b.reject(b.take("f", "k"))
 	b.publishExpired("late")
-	require.Equal(t, []string{"(t,2,1,1,0)"}, texts(t, b.pool, `select leat.recover_circuit('f', 'k', except_skipped => true)::text`))
+	require.Equal(t, []string{"(t,2,1,1,0)"}, texts(t, b.pool, `select leat.recover_circuit('f', 'k')::text`))
+}
+
+// In SQL too, only a caller who asks for it abandons messages, or replays the skipped ones.
+func TestCloseCircuitDefaultsInSQL(t *testing.T) {
+	t.Parallel()
+	b := orders(t, `{}`)
+	b.blockKey()
+	for call, want := range map[string]string{
+		`close_circuit('f', 'k')`:                            "4 1",
+		`close_circuit('f', 'k', true)`:                      "4 1",
+		`close_circuit('f', 'k', null)`:                      "4 1",
+		`close_circuit('f', 'k', false)`:                     "0 5",
+		`recover_circuit('f', 'k')`:                          "4 1",
+		`recover_circuit('f', 'k', except_skipped => false)`: "5 0",
+		`close_circuits('f')`:                                "4 1",
+		`close_circuits('f', recover => false)`:              "0 5",
+		`close_circuits('f', true, except_skipped => false)`: "5 0",
+	} {
+		tx, err := b.pool.Begin(ctx)
+		require.NoError(t, err)
+		var got string
+		err = tx.QueryRow(ctx, `select messages || ' ' || remaining from leat.`+call).Scan(&got)
+		require.NoError(t, tx.Rollback(ctx))
+		require.NoError(t, err)
+		require.Equal(t, want, got, call)
+	}
 }
 
 // closeFullPage closes req.Limit circuits, or all that are left. A page that has taken two seconds ends early, so on a busy
@@ -106,7 +132,7 @@ func TestCloseCircuitsInPages(t *testing.T) {
 	require.Equal(t, "ready:5", b.states("f"))
 
 	for _, bad := range []commands.CloseCircuitsRequest{
-		{Queue: "f", Cursor: "a"}, {Queue: "f", Cursor: "key.AA"}, {Queue: "f", Limit: 1001}, {Queue: "f", ExceptSkipped: true}, {Queue: "f", RenewTTL: true}, {Queue: "failed"},
+		{Queue: "f", Cursor: "a"}, {Queue: "f", Cursor: "key.AA"}, {Queue: "f", Limit: 1001}, {Queue: "f", RenewTTL: true}, {Queue: "failed"},
 	} {
 		_, err := b.CloseCircuits(ctx, bad)
 		require.ErrorIs(t, err, &domain.Error{Code: domain.InvalidField}, bad)

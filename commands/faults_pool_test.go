@@ -100,7 +100,7 @@ func useEverything(t *testing.T, b broker, mode string) {
 	askEverything(t, b.pool, ids[0])
 	n, err := b.Purge(ctx, "me", "q")
 	require.NoError(t, err)
-	require.EqualValues(t, 2, n)
+	require.EqualValues(t, 2, n.Removed)
 	require.NoError(t, b.DeleteChannel(ctx, "me", "q", true))
 }
 

@@ -212,19 +212,27 @@ begin
 end
 $$;
 
--- Removes the ready and delayed messages of a queue, and returns their number. Messages in flight
--- and dead letters stay.
+-- Removes the ready, delayed and held messages of a queue, and returns their number. Messages in flight
+-- and other dead letters stay.
 create function leat_core.purge_queue(queue integer, actor text) returns bigint
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
-    lanes  text[];
-    upto   bigint := (select s.last_value from leat.position_seq s);
-    purged bigint := 0;
+    blocked text[] := leat_core.blocked_keys(queue, '', null);
+    lanes   text[];
+    upto    bigint := (select s.last_value from leat.position_seq s);
+    purged  bigint;
 begin
     perform leat_core.need_views();
+    if blocked <> '{}' then -- give these keys lanes to lock, so that no circuit returns its messages during the purge
+        perform leat_core.hold_queue(queue);
+        perform leat_core.take_append_locks(array(select distinct leat_core.append_lock(queue, k) from unnest(blocked) k order by 1), true);
+        perform leat_core.make_lanes(queue, blocked);
+    end if;
     -- Lock the lanes, because a transaction may only remove messages of keys that it has locked. Keys that appear after
     -- this statement keep their messages.
     lanes := array(select l.routing_key from leat.lanes l where l.channel_id = queue and l.state <> $LANE_GONE order by l.routing_key for update);
+    -- List the circuits again, because more may have opened during the wait for their lanes.
+    purged := leat_core.remove_held(queue, blocked, leat_core.lock_held(queue, leat_core.blocked_keys(queue, '', null)), actor, null);
     loop
         purged := purged + (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, array(
             select r.ctid from leat.queue_runs r

@@ -423,7 +423,7 @@ func TestPurge(t *testing.T) {
 			held := b.poll(commands.PollRequest{Queue: "q", Max: 1})
 			n, err := b.Purge(ctx, "me", "q")
 			require.NoError(t, err)
-			require.EqualValues(t, 3, n)
+			require.Equal(t, commands.Removal{Removed: 3, InFlight: 1}, n)
 			require.Equal(t, "in_flight:1", b.states("q"))
 			require.Equal(t, 1, b.ack("q", held...).Settled)
 			b.publishTexts("q", "k", "4")

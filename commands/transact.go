@@ -33,9 +33,7 @@ type Transaction struct {
 type TransactionResult struct {
 	Duplicate bool            // all acks and commits were done before, so nothing was published
 	Publish   []PublishResult // in the order of the request; nil for a duplicate
-	Cancel    []int64         // messages cancelled by each request, in order; nil for a duplicate
-
-	CancelWarnings []string // parallel to Cancel; "" unless messages stay behind the key's circuit
+	Cancel    []Removal       // likewise; InFlight is not counted for a queue to which the transaction publishes
 }
 
 // Transact runs a transaction. The Field of an error begins with its part, such as publish[0].
@@ -70,7 +68,7 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 			s.Finish(err)
 		}
 		for i, cancelled := range result.Cancel {
-			if cancelled > 0 { // wake polls, which may have skipped other messages in the rows that the cancel locked
+			if cancelled.Removed > 0 { // wake polls, which may have skipped other messages in the rows that the cancel locked
 				b.env.Notifier.Committed(queues[i])
 			}
 		}

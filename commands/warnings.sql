@@ -1,30 +1,6 @@
 -- These functions find requests that succeed, but probably do not do what the caller meant. A warning is '' if there is
 -- nothing to say.
 
--- Returns the warning for a cancellation that leaves messages behind the circuit of a key. A null key stands for a purge of
--- the whole queue.
-create function leat_core.held_warning(queue integer, key text) returns text
-language plpgsql set search_path = '' set plan_cache_mode = force_generic_plan set enable_seqscan = off set enable_bitmapscan = off as $$
-declare
-    circuit leat.circuits;
-begin
-    for circuit in
-        select c.* from leat.circuits c where c.channel_id = queue and c.state <> 'closed' and c.routing_key = key
-        union all
-        select c.* from leat.circuits c where c.channel_id = queue and c.state <> 'closed' and key is null
-    loop
-        perform from leat.queue_runs r
-        where r.channel_id = queue and r.routing_key = circuit.routing_key and r.state = $DEAD and r.fifo and leat_core.dead_kind(r, circuit) <> 'skipped'
-        order by r.first_id desc -- the skipped ones are usually the oldest
-        limit 1;
-        if found then
-            return 'Messages behind an open circuit were not removed, and may be delivered later. They are dead letters: purge those to remove them.';
-        end if;
-    end loop;
-    return '';
-end
-$$;
-
 -- Returns the warning for a recovery by ID that passes earlier dead letters, given the first of these for each key.
 create function leat_core.overtaking_warning(overtaken bigint[]) returns text
 language sql stable as $$

@@ -407,6 +407,7 @@ func (h *history) changeWaiting() {
 	case n == 1 || len(ids) == 0:
 		h.call(`select leat.cancel('q', $1)`, h.key())
 	case n == 2:
+		ids = append(ids, h.deadLetters()...)
 		h.call(`select leat_core.change_waiting($1, $2, 'message.purged', 'operator')`, h.id, oneOf(h, ids...))
 	default:
 		h.call(`select leat_core.change_waiting($1, $2, 'message.altered', 'operator', fake.clock() + $3::text::interval)`,

@@ -35,6 +35,7 @@ type modelMessage struct {
 	receipt  string
 	admitted int  // the number of the recovery by which the message passes its key's open circuit, or 0
 	failed   bool // it is dead for a reason of its own
+	skipped  bool // it is dead, and its key's circuit has closed without it
 	mortal   bool // the message has a time to live
 	expired  bool // its time to live has ended
 }
@@ -221,6 +222,7 @@ func (m *model) sweep(t *rapid.T) {
 // recoverDead makes a dead letter ready again, without its attempts and its time to live.
 func (m *model) recoverDead(one *modelMessage, admitted bool) {
 	one.state, one.attempts, one.admitted, one.failed, one.mortal, one.expired = "waiting", 0, 0, false, m.mortal[one.queue], false
+	one.skipped = false
 	if admitted {
 		one.admitted = m.recovers
 	}
@@ -331,7 +333,7 @@ func (m *model) circuit(t *rapid.T, what string) {
 	for _, message := range m.messages {
 		if message.queue == "f" && message.key == key && m.open[key] {
 			message.admitted = 0
-			if recovers && message.state == "dead" {
+			if recovers && message.state == "dead" && !message.skipped {
 				before := *message
 				m.recoverDead(message, false)
 				if !before.failed { // a held message keeps its expiry
@@ -342,6 +344,7 @@ func (m *model) circuit(t *rapid.T, what string) {
 				message.state = "dead"
 				message.failed = true
 			}
+			message.skipped = message.state == "dead"
 		}
 	}
 	delete(m.open, key)
@@ -511,10 +514,16 @@ func (m *model) purge(t *rapid.T) {
 	queue := rapid.SampledFrom(modelQueues).Draw(t, "queue")
 	m.exec(t, `select leat_core.purge_queue((leat_core.live_channel($1)).id, 'test')`, queue)
 	for id, message := range m.messages {
-		if message.queue == queue && message.state == "waiting" {
+		if message.queue == queue && m.canCancel(message) {
 			delete(m.messages, id)
 		}
 	}
+}
+
+// canCancel reports whether a message waits, in its queue or behind its circuit.
+func (m *model) canCancel(message *modelMessage) bool {
+	held := message.queue == "f" && m.open[message.key] && message.state == "dead" && !message.failed && !message.skipped
+	return held || message.state == "waiting"
 }
 
 // change alters or cancels any message. Only those that wait change.
@@ -528,11 +537,11 @@ func (m *model) change(t *rapid.T, what string) {
 		require.NoError(t, m.pool.QueryRow(context.Background(), `select c.due is not null
 			from leat_core.change_waiting((leat_core.live_channel($1)).id, $2, $3::text::leat.event_kind, 'test', clock_timestamp() + $4, $5) c`,
 			message.queue, message.id, kind, delay, priority).Scan(&changed))
-		require.Equal(t, message.state == "waiting", changed)
+		require.Equal(t, message.state == "waiting" || what == "cancel" && m.canCancel(message), changed)
 	}
 	if what == "cancel" {
 		do("message.purged", 0, 0)
-		if message.state == "waiting" {
+		if m.canCancel(message) {
 			delete(m.messages, message.id)
 		}
 		return

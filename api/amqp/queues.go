@@ -227,7 +227,7 @@ func (ch *channel) purgeQueue(m *codec.QueuePurge) error {
 			return newFault(notImplemented, "queue.purge not supported by stream %s", c.queueAddress(name))
 		}
 		purged, err := c.server.Commands.Purge(ctx, c.actor, found.Name)
-		resp.MessageCount = uint32(min(purged, math.MaxUint32))
+		resp.MessageCount = uint32(min(purged.Removed, math.MaxUint32))
 		return err
 	})
 	if err != nil {

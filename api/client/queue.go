@@ -56,10 +56,16 @@ func (c *Client) postConsumerAction(ctx context.Context, queue, verb string, r a
 	return call[api.RelieveResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "queues", queue, "consumers", verb}, body: r})
 }
 
-// Purge deletes the ready and delayed messages, and returns their number.
+// Purge deletes the ready and delayed messages, and those that circuits hold, and returns their number. Messages in flight
+// stay, and a warning counts them: see OnWarning.
 func (c *Client) Purge(ctx context.Context, queue string) (int64, error) {
-	result, err := call[api.PurgeResult](ctx, c, queueActionRequest(queue, "purge", nil))
+	result, err := c.PurgeWithResult(ctx, queue)
 	return result.Purged, err
+}
+
+// PurgeWithResult is Purge, but also returns how many messages were in flight.
+func (c *Client) PurgeWithResult(ctx context.Context, queue string) (api.PurgeResult, error) {
+	return call[api.PurgeResult](ctx, c, queueActionRequest(queue, "purge", nil))
 }
 
 // AlterMessage changes when a waiting message is delivered, or its priority.
@@ -67,7 +73,7 @@ func (c *Client) AlterMessage(ctx context.Context, queue string, id domain.Messa
 	return call[api.WaitingMessage](ctx, c, request{method: http.MethodPatch, path: messagePath(queue, id), body: patch})
 }
 
-// CancelMessage removes a waiting message from its queue.
+// CancelMessage removes a message that waits in its queue, or that a circuit holds.
 func (c *Client) CancelMessage(ctx context.Context, queue string, id domain.MessageID) error {
 	_, err := call[struct{}](ctx, c, request{method: http.MethodDelete, path: messagePath(queue, id)})
 	return err
@@ -80,11 +86,16 @@ func (c *Client) CancelInFlight(ctx context.Context, queue string, id domain.Mes
 	return err
 }
 
-// Cancel removes the ready and delayed messages of a routing key, and returns their number, which may be 0. Messages in
-// flight and dead letters stay. See also Replace.
+// Cancel removes the ready and delayed messages of a routing key, and those that its circuit holds, and returns their number,
+// which may be 0. Other dead letters stay. So do messages in flight, and a warning counts them: see OnWarning. See also Replace.
 func (c *Client) Cancel(ctx context.Context, queue, key string) (int64, error) {
-	result, err := call[api.CancelResult](ctx, c, queueActionRequest(queue, "cancel", api.CancelRequest{RoutingKey: key}))
+	result, err := c.CancelWithResult(ctx, queue, key)
 	return result.Cancelled, err
+}
+
+// CancelWithResult is Cancel, but also returns how many messages of the key were in flight.
+func (c *Client) CancelWithResult(ctx context.Context, queue, key string) (api.CancelResult, error) {
+	return call[api.CancelResult](ctx, c, queueActionRequest(queue, "cancel", api.CancelRequest{RoutingKey: key}))
 }
 
 // RetryNow ends the backoff of a queue's failed messages. They keep their attempts, and delayed or snoozed messages stay as

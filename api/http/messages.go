@@ -3,6 +3,7 @@ package httpapi
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"net/http"
 	"time"
 
@@ -74,7 +75,7 @@ func (s *server) alterMessage(c *call) error {
 }
 
 var cancelMessageDoc = operation{
-	id: "cancelMessage", summary: "Cancel a ready or delayed message, or with inFlight a running one: it leaves its queue; the log keeps it",
+	id: "cancelMessage", summary: "Cancel a ready, delayed or held message, or with inFlight a running one: it leaves its queue; the log keeps it",
 	query:     []parameter{queryParameter[bool]("inFlight", "also cancel the message if it is in flight, and revoke its lease; no retry or dead letter follows; default false")},
 	responses: []responseSpec{{status: http.StatusNoContent, doc: "The message has left the queue."}},
 }
@@ -99,7 +100,7 @@ func (s *server) cancelMessage(c *call) error {
 }
 
 var cancelMessagesDoc = operation{
-	id: "cancel", summary: "Cancel the ready and delayed messages of a routing key; messages in flight and dead letters stay",
+	id: "cancel", summary: "Cancel the ready, delayed and held messages of a routing key; messages in flight and other dead letters stay",
 	bodies: jsonBody[api.CancelRequest](), responses: okResponses[api.CancelResult]("The number of cancelled messages."),
 }
 
@@ -108,11 +109,28 @@ func (s *server) cancelMessages(c *call) error {
 	if err := c.decodeBody(&req); err != nil {
 		return err
 	}
-	cancelled, warning, err := s.Commands.CancelWithWarning(c.ctx(), commands.CancelRequest{Queue: c.nameParam(), Actor: c.actor, RoutingKey: req.RoutingKey})
+	result, err := s.Commands.Cancel(c.ctx(), commands.CancelRequest{Queue: c.nameParam(), Actor: c.actor, RoutingKey: req.RoutingKey})
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, api.CancelResult{Cancelled: cancelled, Warning: warning})
+	return c.respond(http.StatusOK, cancelResultOf(result))
+}
+
+func cancelResultOf(r commands.Removal) api.CancelResult {
+	return api.CancelResult{Cancelled: r.Removed, InFlight: r.InFlight, Warning: inFlightWarning(r.InFlight)}
+}
+
+// inFlightWarning tells of the messages that a cancellation or a purge has left with consumers.
+func inFlightWarning(messages int64) string {
+	const advice = " To remove those that workers have not begun, pause the queue so that they give them back, and try again."
+	switch messages {
+	case 0:
+		return ""
+	case 1:
+		return "1 message was in flight, and was left." + advice
+	default:
+		return fmt.Sprintf("%d messages were in flight, and were left.", messages) + advice
+	}
 }
 
 var retryNowDoc = operation{

@@ -113,7 +113,7 @@ func (s *server) release(c *call) (err error) {
 }
 
 var purgeDoc = operation{
-	id: "purge", summary: "Remove all ready and delayed messages; messages in flight and dead letters stay",
+	id: "purge", summary: "Remove all ready, delayed and held messages; messages in flight and other dead letters stay",
 	bodies: optionalJSONBody[struct{}](), responses: okResponses[api.PurgeResult]("The number of removed messages."),
 }
 
@@ -122,11 +122,11 @@ func (s *server) purge(c *call) error {
 	if err := c.decodeBody(&none); err != nil {
 		return err
 	}
-	purged, warning, err := s.Commands.PurgeWithWarning(c.ctx(), c.actor, c.nameParam())
+	result, err := s.Commands.Purge(c.ctx(), c.actor, c.nameParam())
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, api.PurgeResult{Purged: purged, Warning: warning})
+	return c.respond(http.StatusOK, api.PurgeResult{Purged: result.Removed, InFlight: result.InFlight, Warning: inFlightWarning(result.InFlight)})
 }
 
 // respondWithSettlement responds with the result of a settlement, and logs rejected receipts.

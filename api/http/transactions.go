@@ -101,8 +101,8 @@ func (s *server) transact(c *call) error {
 			wire.Publish[i].Messages = append(wire.Publish[i].Messages, publishedOf(m))
 		}
 	}
-	for i, cancelled := range result.Cancel {
-		wire.Cancel = append(wire.Cancel, api.CancelResult{Cancelled: cancelled, Warning: result.CancelWarnings[i]})
+	for _, cancelled := range result.Cancel {
+		wire.Cancel = append(wire.Cancel, cancelResultOf(cancelled))
 	}
 	return c.respond(http.StatusOK, wire)
 }

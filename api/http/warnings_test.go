@@ -28,30 +28,29 @@ func (s site) listenForNotices() func(query string) string {
 	}
 }
 
-func TestWarningOfMessagesBehindACircuit(t *testing.T) {
+func TestWarningOfMessagesInFlight(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
-	notices := s.listenForNotices()
-	cancel := func(key string) string {
-		return read[api.CancelResult](s.must(200, "POST", "/v1/queues/q/cancel", `{"routingKey": "`+key+`"}`)).Warning
+	cancel := func() api.CancelResult {
+		return read[api.CancelResult](s.must(200, "POST", "/v1/queues/q/cancel", `{"routingKey": "ann"}`))
 	}
-	purge := func() string { return read[api.PurgeResult](s.must(200, "POST", "/v1/queues/q/purge", "")).Warning }
-	s.declare("q", `{"mode": "fifo"}`)
-	s.must(200, "POST", "/v1/queues/q/circuits/ann/open", "{}")
-	require.Empty(t, cancel("ann")+purge(), "nothing is behind the circuit")
-
+	s.declare("q", `{}`)
+	require.Zero(t, cancel())
 	s.publish("q", `{"routingKey": "ann", "payload": 1}`)
-	warning := cancel("ann")
-	require.Contains(t, warning, "open circuit")
-	require.Equal(t, warning, purge())
-	require.Equal(t, warning, notices(`select leat.cancel('q', 'ann')`))
-	require.Empty(t, notices(`select leat.cancel('q', 'bob')`))
-	both := s.must(200, "POST", "/v1/transactions", `{"cancel": [{"queue": "q", "routingKey": "bob"}, {"queue": "q", "routingKey": "ann"}]}`)
-	require.Equal(t, []api.CancelResult{{}, {Warning: warning}}, read[api.TransactionResult](both).Cancel)
+	s.publish("q", `{"routingKey": "bob", "payload": 2}`)
+	s.must(200, "POST", "/v1/queues/q/poll", `{"max": 2}`)
 
-	s.must(200, "POST", "/v1/queues/q/circuits/ann/close", "{}")
-	s.must(200, "POST", "/v1/queues/q/circuits/ann/open", "{}")
-	require.Empty(t, cancel("ann")+purge(), "the dead letter was skipped")
+	ann := cancel()
+	require.EqualValues(t, 1, ann.InFlight)
+	require.Regexp(t, `^1 message was in flight.* pause`, ann.Warning)
+	purge := read[api.PurgeResult](s.must(200, "POST", "/v1/queues/q/purge", ""))
+	require.EqualValues(t, 2, purge.InFlight)
+	require.Regexp(t, `^2 messages were in flight.* pause`, purge.Warning)
+	both := s.must(200, "POST", "/v1/transactions", `{"cancel": [{"queue": "q", "routingKey": "cy"}, {"queue": "q", "routingKey": "ann"}]}`)
+	require.Equal(t, []api.CancelResult{{}, ann}, read[api.TransactionResult](both).Cancel)
+	replace := s.must(200, "POST", "/v1/transactions",
+		`{"cancel": [{"queue": "q", "routingKey": "ann"}], "publish": [{"channel": "q", "messages": [{"routingKey": "ann", "payload": 3}]}]}`)
+	require.Equal(t, []api.CancelResult{{}}, read[api.TransactionResult](replace).Cancel, "that is normal for a replacement")
 }
 
 func TestWarningsOfSettings(t *testing.T) {
@@ -102,7 +101,7 @@ func TestWarningOfARecoveryThatOvertakes(t *testing.T) {
 	require.Contains(t, recoverByID(held("cy"), held("di")), "beginning with "+first+" (2 keys")
 
 	held("eve")
-	s.must(200, "POST", "/v1/queues/q/circuits/eve/close", "{}")
+	s.must(200, "POST", "/v1/queues/q/circuits/eve/close", `{"recover": false}`)
 	require.Empty(t, recoverByID(held("eve")), "the earlier one was skipped")
 }
 
@@ -121,21 +120,21 @@ func TestWarningOfRetentionAfterSkipping(t *testing.T) {
 	}
 	s.declare("q", `{"mode": "fifo"}`)
 	hold("ann")
-	require.Empty(t, closeAnn(`{}`), "the dead letters stay for ever")
+	require.Empty(t, closeAnn(`{"recover": false}`), "the dead letters stay for ever")
 
 	s.must(200, "PATCH", "/v1/channels/q", `{"policy": {"deadLetterRetention": "48h"}}`)
-	require.Empty(t, closeAnn(`{}`), "it was closed before")
+	require.Empty(t, closeAnn(`{"recover": false}`), "it was closed before")
 	hold("ann")
-	require.Empty(t, closeAnn(`{"recover": true, "exceptSkipped": true}`), "nothing more is skipped")
+	require.Empty(t, closeAnn(`{}`), "nothing more is skipped")
 	hold("ann")
-	warning := closeAnn(`{}`)
+	warning := closeAnn(`{"recover": false}`)
 	require.Contains(t, warning, "deadLetterRetention (2 days) counts from")
 
 	hold("ann", "bob")
-	require.Equal(t, warning, read[api.CloseCircuitsResult](s.must(200, "POST", "/v1/queues/q/circuits/close-all", `{}`)).Warning)
+	require.Equal(t, warning, read[api.CloseCircuitsResult](s.must(200, "POST", "/v1/queues/q/circuits/close-all", `{"recover": false}`)).Warning)
 	hold("ann", "bob", "cy")
-	require.Equal(t, warning, notices(`select leat.close_circuit('q', 'ann')`))
-	require.Equal(t, warning, notices(`select leat.close_circuits('q')`), "once for all keys")
+	require.Equal(t, warning, notices(`select leat.close_circuit('q', 'ann', false)`))
+	require.Equal(t, warning, notices(`select leat.close_circuits('q', false)`), "once for all keys")
 }
 
 func TestWarningOfHeldMessagesThatExpireInSQL(t *testing.T) {

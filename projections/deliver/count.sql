@@ -104,6 +104,7 @@ begin
                 when e.kind = 'message.dead_lettered' then case when e.data ->> 'reason' = 'expired' then 0 else -1 end -- an expired message was already subtracted for its message.expired event
                 when e.kind = 'message.redriven' then case when e.data ? 'returned' then -1 else 0 end -- otherwise they were dead letters
                 when e.kind = 'message.discarded' then case when e.delivery is not null then -1 end
+                when e.kind = 'message.purged' and e.data ? 'held' then 0
                 when e.kind = 'message.purged' then case e.data ->> 'reason' when 'queue_full' then -1 when 'cancelled' then -1 when 'retention' then 0 end
                 else 0
             end * case

@@ -1,6 +1,6 @@
 -- Alters or removes one waiting message, by a message.altered or message.purged event. The arguments due (the earliest
 -- delivery time) and priority are the new values, or null for no change. Returns the resulting values; due is null if
--- the message is not waiting in the queue.
+-- the message is not waiting in the queue. A message that a circuit holds can be removed, but not altered.
 --
 -- A message of a FIFO queue keeps its place. Until it is due, later messages with its key wait behind it.
 create function leat_core.change_waiting(
@@ -18,6 +18,7 @@ declare
     now_    timestamptz := clock_timestamp();
     key     text := (select coalesce(e.routing_key, '') from leat_core.event(message_id) e where e.kind = 'message.published');
     run     record;
+    removed boolean;
 begin
     loop
         if key is not null then
@@ -67,7 +68,10 @@ begin
             limit 1;
         end if;
         if not found then
-            due := null;
+            removed := case when kind = 'message.purged' and channel.mode = 'fifo' then leat_core.cancel_held(channel, message_id, actor) else false end;
+            continue when removed is null;
+            due := case when removed then now_ end;
+            priority := 0;
             return;
         end if;
         if channel.mode = 'fifo' then

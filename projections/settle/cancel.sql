@@ -1,5 +1,5 @@
--- Removes the ready and delayed messages of a routing key, and returns their number. The event does not name the key, so
--- an erasure has nothing to remove from it.
+-- Removes the ready, delayed and held messages of a routing key, and returns their number. The events do not name the key,
+-- so an erasure has nothing to remove from them.
 --
 -- The key's append lock makes cancellations take turns, also in a standard queue. So each sees what the transaction of the
 -- previous one has published.
@@ -12,6 +12,7 @@ set enable_bitmapscan = off as $$
 declare
     channel leat.channels := leat_core.hold_queue(queue);
     runs    tid[];
+    held    bigint := 0;
 begin
     perform leat_core.need_read_committed('leat.cancel');
     -- The transaction may publish next, which in a queue with a limit needs the queue-wide lock. Take that lock now,
@@ -31,15 +32,42 @@ begin
         from gone g;
     end if;
     if channel.mode = 'fifo' then
-        perform from leat_core.lane_runs(queue, key, 0) limit 1;
-        if not found then
+        -- One statement asks both, because a failure may turn the waiting messages into held ones at any time.
+        if not exists (select from leat_core.lane_runs(queue, key, 0))
+            and not exists (select from leat.circuits c where c.channel_id = queue and c.routing_key = key and c.state <> 'closed')
+        then
             return 0;
         end if;
         perform leat_core.lock_lane(channel, key);
+        if exists (select from leat.circuits c where c.channel_id = queue and c.routing_key = key and c.state <> 'closed') then
+            held := leat_core.remove_held(queue, array[key], leat_core.lock_held(queue, array[key]), actor, 'cancelled');
+        end if;
     end if;
     runs := leat_core.lock_key_runs(channel, key, null, null);
     runs := leat_core.split_off_key(runs, key);
-    return (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, runs, data => '{"reason": "cancelled"}')).size;
+    return held + (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, runs, data => '{"reason": "cancelled"}')).size;
+end
+$$;
+
+-- Counts the messages in flight that have a routing key, or all of a queue if key is null. Only a FIFO queue keeps that
+-- count by key. An index for the others would slow down every claim, so their leased runs are scanned.
+create function leat_core.count_in_flight(queue integer, key text) returns bigint
+language plpgsql
+set search_path = ''
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off as $$
+declare
+    floor bigint;
+begin
+    if key is not null and (select c.mode = 'fifo' from leat.channels c where c.id = queue) then
+        return coalesce((select l.in_flight from leat.lanes l where l.channel_id = queue and l.routing_key = key order by l.turn desc limit 1), 0);
+    end if;
+    floor := (leat_core.floor_of(queue)).delivery;
+    return (
+        select coalesce(sum(case when key is null or r.keys is null then cardinality(r.ids) else cardinality(array_positions(r.keys, key)) end), 0)
+        from leat_core.leased_runs(queue, floor) r
+        where key is null or r.routing_key = key or key = any (r.keys));
 end
 $$;
 
@@ -109,8 +137,8 @@ begin
 end
 $$;
 
--- Removes a message that is in flight or waiting. delivery is the one that this has ended, or null if the message was
--- waiting. That is no failure: a circuit does not count it, and replaces a cancelled probe with the next dead letter.
+-- Removes a message that is in flight, waiting or held. delivery is the one that this has ended, or null if there was
+-- none. That is no failure: a circuit does not count it, and replaces a cancelled probe with the next dead letter.
 create function leat_core.cancel_in_flight(queue integer, message_id bigint, actor text, out cancelled boolean, out delivery bigint)
 language plpgsql
 set search_path = ''

@@ -50,7 +50,7 @@ func PublishIn(ctx context.Context, leat *client.Client, tx Tx, channel string, 
 	return publish(ctx, leat, channel, message, func(args ...any) pgx.Row { return query.Row(ctx, publishSQL, args...) })
 }
 
-// Cancel removes the ready and delayed messages of a routing key in a transaction of pgx, and returns their number. A
+// Cancel removes the ready, delayed and held messages of a routing key in a transaction of pgx, and returns their number. A
 // Publish after it replaces them, unless it repeats the DedupID of one: then it stores nothing. The transaction
 // has to be read committed, and needs the right to call leat.cancel.
 func Cancel(ctx context.Context, tx pgx.Tx, queue, key string) (int64, error) {

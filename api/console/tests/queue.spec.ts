@@ -65,16 +65,25 @@ test('the waiting messages of a key are cancelled', async ({ page, broker }) => 
   await expect(page.locator('.state').first()).toHaveText('cancelled')
 })
 
-test('a cancel says that messages stay behind a circuit', async ({ page, broker }) => {
+test('a cancel and a purge take the messages that a circuit holds', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/held.reminders', { mode: 'fifo' })
-  await broker.publish('held.reminders', { routingKey: 'a', payload: 1 })
-  await broker.api('POST', '/v1/queues/held.reminders/circuits/a/open', {})
+  for (const routingKey of ['a', 'b']) {
+    await broker.publish('held.reminders', { routingKey, payload: 1 })
+    await broker.api('POST', `/v1/queues/held.reminders/circuits/${routingKey}/open`, {})
+  }
   await page.goto('/channels/held.reminders')
   await page.getByRole('button', { name: 'Cancel by key' }).click()
   const dialog = page.getByRole('dialog')
   await dialog.getByLabel('Routing key').fill('a')
+  await expect(dialog).toContainText('its circuit holds 1.')
   await dialog.getByRole('button', { name: 'Cancel by key' }).click()
-  await expect(dialog.locator('.note.warn')).toContainText('behind an open circuit')
+  await expect(dialog).toContainText('1 message left the queue.')
+
+  await page.goto('/channels/held.reminders')
+  await page.getByRole('button', { name: 'Purge' }).click()
+  await expect(dialog).toContainText('the messages that circuits hold: now 1.')
+  await dialog.getByRole('button', { name: 'Purge' }).click()
+  await expect(dialog).toContainText('1 message left the queue.')
 })
 
 test('a hung consumer loses its messages, and one of its connections is ended', async ({ page, broker }) => {

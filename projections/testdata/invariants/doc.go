@@ -28,7 +28,7 @@
 //  10. Counts add up. Each event finds its messages in a state that allows it.
 //  11. Nothing is stuck. A healthy consumer gets every message that does not have to wait for an operator.
 //  12. A dead letter stays until an operator, a delivery or its retention removes it, or a forward without deadLetterKeep.
-//     Only a held one may also leave by its TTL.
+//     Only a held one may also leave by its TTL, or by a cancellation or purge of waiting messages.
 //  13. Reports are true. The result of closing a circuit, and the kinds of dead letters, agree with the log.
 //  14. A return takes a waiting copy whose forward removed the dead letter, and makes one message with that one's queue and key.
 //     A move may undo several forwards, and then the same goes for each.

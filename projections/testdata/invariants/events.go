@@ -30,7 +30,7 @@ type Data struct {
 	Policy
 	Reason, By, Cause string
 	Admitted, Kept    bool
-	RenewTTL          bool
+	RenewTTL, Held    bool
 	Returned, Moved   bool
 	Cycle             any
 	Corrects, From    int64

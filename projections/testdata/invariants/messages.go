@@ -216,6 +216,8 @@ func (c *Checker) changed(q *queue, id int64, e *Event) {
 	case "message.purged":
 		spared := m.held() && !m.skipped && m.key.open
 		c.require(e.Data.Reason != "retention" || !spared, 9, "retention removed a held message", m)
+		c.require(e.Data.Reason != "cancelled" && !e.Data.Held || e.Data.Held == (m.state == dead), 10, "a removal misstates whether it was held", m)
+		c.require(!e.Data.Held || spared, 12, "a cancellation or purge removed a dead letter that was not held", m)
 	}
 	if transitions[e.Kind].to == gone && !e.byHand() {
 		c.removedByLeat(m, e)

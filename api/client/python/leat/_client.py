@@ -252,9 +252,9 @@ class AsyncClient(EventStore, DeadLetters):
         return await execute_async(tx, publish_statement(self, channel, payload, **options))
 
     async def cancel(self, queue: str, key: Key) -> int:
-        """Removes the ready and delayed messages of a routing key, and returns their number, which may be 0.
+        """Removes the ready, delayed and held messages of a routing key, and returns their number, which may be 0.
 
-        Messages in flight and dead letters stay. See also replace.
+        Other dead letters stay. So do messages in flight, and a logged warning counts them. See also replace.
         """
         result = await self.call("POST", "/v1/queues/{name}/cancel", {"routingKey": key_of(key or "")}, name=queue)
         log_warnings(queue, [result])

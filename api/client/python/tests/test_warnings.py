@@ -11,12 +11,11 @@ def test_warnings_of_the_broker_are_logged(broker: Broker, name: str, caplog: py
         client.declare(name, mode="fifo")
         client.replace(name, 1, key="ann")
         assert not caplog.messages
-        client.call("POST", "/v1/queues/{name}/circuits/ann/open", {}, name=name)
+        client.call("POST", "/v1/queues/{name}/poll", {}, name=name)
         assert client.cancel(name, "ann") == 0
         client.replace(name, 2, key="ann")
-    cancelled, replaced = caplog.messages
-    assert "open circuit" in cancelled
-    assert replaced == cancelled
+    (cancelled,) = caplog.messages
+    assert cancelled.startswith(f"{name}: 1 message was in flight")
 
 
 def test_a_recovery_out_of_order_is_logged(broker: Broker, name: str, caplog: pytest.LogCaptureFixture) -> None:

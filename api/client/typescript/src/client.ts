@@ -132,8 +132,8 @@ export class Client extends EventStore {
   }
 
   /**
-   * Removes the ready and delayed messages of a routing key, and resolves to their number, which may be 0. Messages in flight
-   * and dead letters stay. See also replace.
+   * Removes the ready and delayed messages of a routing key, and those that its circuit holds, and resolves to their number,
+   * which may be 0. Other dead letters stay. So do messages in flight, and a logged warning counts them. See also replace.
    */
   async cancel(queue: string, key: string): Promise<number> {
     const result = await this.call('post', '/v1/queues/{name}/cancel', { path: { name: queue }, body: { routingKey: key } })

@@ -49,7 +49,7 @@ export function Commands({ of, member, parent }: { of: Message; member?: Member;
       <TakeAway of={of} over={of.state !== 'inFlight'} />
       <DeliverNow of={of} over={of.state !== 'delayed'} />
       <Change of={of} over={!waits} />
-      <Cancel of={of} over={!waits} />
+      <Cancel of={of} over={!waits && of.deadKind !== 'held'} />
       <CancelRunning of={of} over={of.state !== 'inFlight'} />
     </>
   )

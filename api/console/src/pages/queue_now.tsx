@@ -12,7 +12,8 @@ import { SpanChoice, useTime } from '../ui/past'
 import { Pause } from '../ui/pause'
 import { Table } from '../ui/table'
 import { Ago, Card, channelPath, KeyName, MessageLink, UndoLink, Why } from '../ui/value'
-import { Circuits } from './circuits'
+import { Circuits, useCircuits } from './circuits'
+import { totalOf } from './circuits_close'
 import { Consumers } from './queue_consumers'
 import { ReturnAll, useHoldsFailures } from './return'
 
@@ -194,7 +195,10 @@ function CancelKey({ queue }: { queue: string }) {
         )
       }}
     >
-      <p>This removes the ready and delayed messages of one key. The log keeps them. Messages in flight and dead letters stay.</p>
+      <p>
+        This removes the ready and delayed messages of one key, and those that its circuit holds. The log keeps them. Messages in
+        flight and other dead letters stay.
+      </p>
       <Field name="Routing key">
         <input value={routingKey} required onInput={(e) => setRoutingKey(e.currentTarget.value)} />
       </Field>
@@ -203,9 +207,10 @@ function CancelKey({ queue }: { queue: string }) {
   )
 }
 
-/** Counts the ready and delayed messages of a key. */
+/** Counts the ready, delayed and held messages of a key. */
 function Waiting({ queue, routingKey }: { queue: string; routingKey: string }) {
   const page = useGet('/v1/queues/{name}/messages', { path: { name: queue }, query: { routingKey, limit: 1000, payload: false } })
+  const held = totalOf(useCircuits(queue, routingKey).data?.circuits ?? [], 'held')
   return (
     <Response of={page}>
       {({ messages, nextCursor }) => {
@@ -213,7 +218,7 @@ function Waiting({ queue, routingKey }: { queue: string; routingKey: string }) {
         return (
           <p>
             This key has {nextCursor && 'at least '}
-            {many(waiting.length, 'waiting message')} now.
+            {many(waiting.length, 'waiting message')} now{held > 0 && `, and its circuit holds ${count(held)}`}.
           </p>
         )
       }}
@@ -223,14 +228,18 @@ function Waiting({ queue, routingKey }: { queue: string; routingKey: string }) {
 
 function Purge({ of: { name, counts } }: { of: Schemas['Channel'] }) {
   const may = useRights()
-  const waiting = (counts?.ready ?? 0) + (counts?.delayed ?? 0)
+  const enabled = (counts?.openCircuits ?? 0) > 0
+  const page = useGet('/v1/circuits', { query: { channel: name, limit: 1000 } }, { every: 10, enabled }).data
+  const held = enabled ? totalOf(page?.circuits ?? [], 'held') : 0
+  const partial = enabled && (!page || page.nextCursor !== undefined)
+  const waiting = (counts?.ready ?? 0) + (counts?.delayed ?? 0) + held
   return (
     <Command
       allowed={may('recover', name)}
       label="Purge"
       title={`Purge ${name}`}
       danger
-      disabled={waiting === 0}
+      disabled={waiting === 0 && !partial}
       run={async () => {
         const { purged, warning } = await call('post', '/v1/queues/{name}/purge', { path: { name }, body: {} })
         return withWarning(
@@ -245,8 +254,16 @@ function Purge({ of: { name, counts } }: { of: Schemas['Channel'] }) {
         This removes all messages that wait: now {count(counts?.ready ?? 0)} ready and {count(counts?.delayed ?? 0)} delayed. No
         consumer will get them. While the log keeps them, you can restore them on the tab Purged.
       </p>
+      {(held > 0 || partial) && (
+        <p>
+          It also removes the messages that circuits hold: now {partial && 'at least '}
+          {count(held)}.
+        </p>
+      )}
       <p>
-        {many(counts?.inFlight ?? 0, 'message')} in flight and {many(counts?.dead ?? 0, 'dead letter')} stay.
+        {many(counts?.inFlight ?? 0, 'message')} in flight and {partial && 'at most '}
+        {many(Math.max((counts?.dead ?? 0) - held, 0), 'dead letter')} stay.
+        {(counts?.inFlight ?? 0) > 0 && ' To include those that workers have not begun, pause the queue first.'}
       </p>
     </Command>
   )

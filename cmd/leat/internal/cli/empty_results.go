@@ -66,7 +66,7 @@ func notReadyCountsText(channel api.Channel) string {
 func (c *call) whyNotPurged() string {
 	channel, _ := c.fetchChannelForHint()
 	if n := countsOf(channel); n.InFlight+n.Dead > 0 {
-		return "purge removes only ready and delayed messages, and " + notReadyCountsText(channel)
+		return "purge removes only ready, delayed and held messages, and " + notReadyCountsText(channel)
 	}
 	return "none was ready or delayed"
 }

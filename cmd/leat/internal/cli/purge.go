@@ -20,8 +20,10 @@ import (
 func purgeCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "purge <queue>",
-		Short: "Remove all ready and delayed messages of a queue",
-		Long:  "Remove all ready and delayed messages of a queue. Messages in flight and dead letters stay, and the log\nkeeps every message. The command asks first. Without a terminal it needs --yes.",
+		Short: "Remove all ready, delayed and held messages of a queue",
+		Long: "Remove all ready and delayed messages of a queue, and those that its circuits hold. Messages in flight and\n" +
+			"other dead letters stay, and the log keeps every message. To include the messages that workers have\n" +
+			"prefetched, run leat pause first. The command asks before it removes anything. Without a terminal it needs --yes.",
 	}
 	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask before removing them")
 	cmd.RunE = c.withBroker(func(c *call) error {
@@ -30,19 +32,26 @@ func purgeCommand(c *cli) *cobra.Command {
 				return err
 			}
 		}
-		var warning string
-		purged, err := c.broker.OnWarning(func(_, text string) { warning = text }).Purge(c.ctx(), c.args[0])
+		result, err := c.broker.PurgeWithResult(c.ctx(), c.args[0])
 		if err != nil {
 			return withInterruptionNote(err, "either all of the messages are removed or none, because that is one transaction",
 				"if leat peek still lists them, run the command again, which also removes those that have come since")
 		}
-		c.warn(c.args[0], warning)
-		if purged == 0 {
-			return c.printResult(api.PurgeResult{Warning: warning}, "0 messages removed: %s", c.whyNotPurged())
+		text := pluralize(result.Purged, "message") + " removed" + leftInFlightText(result.InFlight)
+		if result.Purged+result.InFlight == 0 {
+			text += ": " + c.whyNotPurged()
 		}
-		return c.printResult(api.PurgeResult{Purged: purged, Warning: warning}, "%s removed", pluralize(purged, "message"))
+		return c.printResult(result, "%s", text)
 	})
 	return cmd
+}
+
+// leftInFlightText continues the result of a cancellation or a purge. The broker's warning says what to do.
+func leftInFlightText(messages int64) string {
+	if messages == 0 {
+		return ""
+	}
+	return fmt.Sprintf("; %d in flight left", messages)
 }
 
 var errNotPurged = errors.New("nothing was removed")
@@ -56,9 +65,35 @@ func (c *call) confirmPurge() error {
 		return err
 	}
 	n := countsOf(channel)
+	held, err := c.countHeld(channel)
+	if err != nil {
+		return err
+	}
+	what := fmt.Sprintf("%d ready and %d delayed", n.Ready, n.Delayed)
+	if held > 0 {
+		what = fmt.Sprintf("%d ready, %d delayed and %d held", n.Ready, n.Delayed, held)
+	}
 	return c.confirm(fmt.Sprintf("Messages that wait for a retry count as delayed, and those that arrive before you answer are removed too.\n"+
-		"%d in flight and %s stay. %s\nRemove %d ready and %d delayed messages of %s?",
-		n.InFlight, pluralize(n.Dead, "dead letter"), undoPurgeText, n.Ready, n.Delayed, terminalSafe(channel.Name)))
+		"%d in flight and %s stay. %s\nRemove %s messages of %s?",
+		n.InFlight, pluralize(max(n.Dead-held, 0), "dead letter"), undoPurgeText, what, terminalSafe(channel.Name)))
+}
+
+// countHeld returns how many messages the circuits of a queue hold.
+func (c *call) countHeld(queue api.Channel) (held int64, err error) {
+	filter := client.CircuitsFilter{Channel: queue.Name, Limit: 1000}
+	for more := countsOf(queue).OpenCircuits > 0; more; more = filter.Cursor != "" {
+		page, err := c.broker.Circuits(c.ctx(), filter)
+		if err != nil {
+			return 0, err
+		}
+		for _, circuit := range page.Circuits {
+			if circuit.Counts != nil {
+				held += circuit.Counts.Held
+			}
+		}
+		filter.Cursor = page.NextCursor
+	}
+	return held, nil
 }
 
 const undoPurgeText = "While the log keeps the removed messages, leat republish can publish them again."

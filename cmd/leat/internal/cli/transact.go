@@ -58,7 +58,7 @@ func transactCommand(c *cli) *cobra.Command {
 				return
 			}
 			for i, part := range result.Cancel {
-				t.row("cancelled " + pluralize(part.Cancelled, "message") + " in " + transaction.Cancel[i].Queue)
+				t.row("cancelled " + pluralize(part.Cancelled, "message") + " in " + transaction.Cancel[i].Queue + leftInFlightText(part.InFlight))
 			}
 			for i, published := range result.Publish {
 				t.row("in " + transaction.Publish[i].Channel + ":")

@@ -82,8 +82,9 @@ func cancelCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cancel <queue> [message-id]",
 		Short: "Cancel a waiting or running message, or the waiting ones of a routing key",
-		Long: "Cancel a ready or delayed message, or with --key all those of a routing key. They leave the queue, and the log\n" +
-			"keeps them. Messages in flight and dead letters stay. A key without waiting messages is no error.\n\n" +
+		Long: "Cancel a message that is ready, delayed or held by a circuit, or with --key all those of a routing key. They\n" +
+			"leave the queue, and the log keeps them. Messages in flight and other dead letters stay. To include the messages\n" +
+			"that workers have prefetched, run leat pause first. A key without waiting messages is no error.\n\n" +
 			"With --in-flight, a message is cancelled even if a consumer has it. Leat's clients then cancel its handler, apart\n" +
 			"from a synchronous one in Python. That is no failure: no retry or dead letter follows, and no circuit opens.",
 		Example: `  leat cancel reminders 57
@@ -101,14 +102,12 @@ func cancelCommand(c *cli) *cobra.Command {
 			return usageErrorf(cmd, "--in-flight needs a message id: leat peek --state inFlight lists the running messages")
 		}
 		if *key != "" {
-			var warning string
-			cancelled, err := c.broker.OnWarning(func(_, text string) { warning = text }).Cancel(c.ctx(), c.args[0], *key)
+			result, err := c.broker.CancelWithResult(c.ctx(), c.args[0], *key)
 			if err != nil {
 				return withInterruptionNote(err, "either all of the messages are cancelled or none, because that is one transaction",
 					"if leat peek still lists them, run the command again, which also cancels those that have come since")
 			}
-			c.warn(c.args[0], warning)
-			return c.printResult(api.CancelResult{Cancelled: cancelled, Warning: warning}, "cancelled %s", pluralize(cancelled, "message"))
+			return c.printResult(result, "cancelled %s%s", pluralize(result.Cancelled, "message"), leftInFlightText(result.InFlight))
 		}
 		id, err := c.secondArgMessageID()
 		if err != nil {

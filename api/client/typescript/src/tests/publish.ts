@@ -83,12 +83,12 @@ test('warnings of the broker are logged', async () => {
   const leat = quiet(broker.url, { warn: (text) => warnings.push(text) })
   await leat.declare('warned', { mode: 'fifo' })
   await leat.replace('warned', 1, { key: 'ann' })
-  await fetch(`${broker.url}/v1/queues/warned/circuits/ann/open`, { method: 'POST' })
+  await fetch(`${broker.url}/v1/queues/warned/poll`, { method: 'POST' })
   assert.equal(await leat.cancel('warned', 'ann'), 0)
   await leat.replace('warned', 2, { key: 'ann' })
   assert.deepEqual(
-    warnings.map((text) => text.match(/open circuit/)?.[0]),
-    ['open circuit', 'open circuit'],
+    warnings.map((text) => text.match(/\d+ message was in flight/)?.[0]),
+    ['1 message was in flight'],
   )
 })
 
