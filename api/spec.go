@@ -76,6 +76,9 @@ type AMQPSpec = spec.AMQPSpec
 //
 // Methods:
 //
+//	// Class returns the channel's class, with the default kind and mode filled in.
+//	Class() ChannelClass
+//
 //	// Warning describes settings that are valid but probably unintended, such as an expected alert that this kind of channel cannot
 //	// raise, or returns "".
 //	Warning() string
@@ -324,7 +327,7 @@ type Policy = spec.Policy
 // Fields:
 //
 //	Lease             *Duration  // lease of a delivery, unless the poll names another one; default 30s
-//	MaxDeliveries     *int       // number of failed attempts after which a message becomes a dead letter; default 5; 0: never
+//	MaxDeliveries     *int       // number of failed attempts after which a message becomes a dead letter; default 20; 0: never
 //	Retry             RetryPatch `json:"retry,omitzero" topic:"Failures"`
 //	NonRetryable      *[]string  // error classes that dead-letter a message without a retry
 //	DeadLetterExpired *bool      // whether expired messages become dead letters; default false
@@ -448,7 +451,7 @@ type RetentionPatch = spec.RetentionPatch
 // Fields:
 //
 //	Strategy  string   // retry backoff: exponential doubles the delay after each attempt, fixed keeps it; one of exponential, fixed
-//	BaseDelay Duration // backoff before the first retry
+//	BaseDelay Duration // backoff before the first retry; given alone, it raises a queue's lower maxDelay
 //	MaxDelay  Duration // maximum backoff before a retry
 //	Jitter    float64  // fraction of the backoff that is random, from 0 to 1
 type Retry = spec.Retry
@@ -464,7 +467,7 @@ type Retry = spec.Retry
 //	Match       *Match      // filter for all readers, with a pattern or headers as in a link; default: all messages
 //	MaxAttempts int         // reported failures after which the point gives up on a message, 1 to 1000; default 5
 //	ParkIn      string      // queue that gets a copy of such a message, while the point moves on; default: the point stops
-//	Retry       *RetryPatch // backoff between attempts
+//	Retry       *RetryPatch // backoff between attempts; the default maxDelay of a point is 30s
 //	SingleActive bool // one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; default: a new reader ends the one before it
 //	ExpectedWait Duration // how long messages may wait for this point before an alert fires; default: the stream's expectedWait
 //
@@ -488,8 +491,8 @@ type PointSettings = spec.PointSettings
 // Fields:
 //
 //	Strategy  *string   // retry backoff: exponential doubles the delay after each attempt, fixed keeps it; default exponential; one of exponential, fixed
-//	BaseDelay *Duration // backoff before the first retry; default 1s
-//	MaxDelay  *Duration // maximum backoff before a retry; default 30s
+//	BaseDelay *Duration // backoff before the first retry; given alone, it raises a queue's lower maxDelay; default 1s
+//	MaxDelay  *Duration // maximum backoff before a retry; default 1h
 //	Jitter    *float64  // fraction of the backoff that is random, from 0 to 1; default 0.2
 //
 // Methods:

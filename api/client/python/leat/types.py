@@ -197,9 +197,11 @@ class CancelRequest(TypedDict):
 
 class CancelResult(TypedDict):
     cancelled: int
-    """number of messages that were removed; 0 if none was waiting"""
+    """number of messages that were removed, including those that a circuit held; 0 if none was waiting"""
+    inFlight: NotRequired[int]
+    """number of the key's messages that were left, because consumers have them; not counted by a transaction that also publishes to the queue"""
     warning: NotRequired[str]
-    """present if dead letters stay behind an open circuit, which may deliver them later"""
+    """present if inFlight is"""
 
 ChainFault = TypedDict(
     "ChainFault",
@@ -371,7 +373,7 @@ class CircuitCounts(TypedDict):
     nextExpiryAt: NotRequired[str]
     """when the TTL of the next held message ends"""
     skipped: int
-    """dead letters that the key has left behind; recover brings them back too, unless exceptSkipped is set"""
+    """dead letters that the key has left behind; closing the circuit leaves them, unless exceptSkipped is false"""
     skippedExpired: int
     """those of skipped that would expire in the same way"""
 
@@ -405,29 +407,29 @@ class CircuitResult(TypedDict):
     skipped: NotRequired[int]
     """close: those of messages that had been skipped"""
     warning: NotRequired[str]
-    """close: present if the queue's deadLetterRetention will remove the remaining dead letters of a close without recover"""
+    """close: present if the queue's deadLetterRetention will remove the remaining dead letters of a close with recover: false"""
 
 
 class CloseCircuitRequest(TypedDict):
     exceptSkipped: NotRequired[bool]
-    """with recover: leaves out the skipped dead letters, which newer messages may have superseded"""
+    """default true: the skipped dead letters stay; false recovers them too, although newer messages may have superseded them"""
     recover: NotRequired[bool]
-    """whether to recover the dead letters of the key, in order and before newer messages; default false: they stay dead letters"""
+    """default true: the key's failed and held messages return to the queue, in order and before newer messages; false abandons them, as skipped dead letters"""
     renewTtl: NotRequired[bool]
-    """with recover: held messages get the queue's messageTtl, if any, instead of the TTL that they have kept, so that none expires now"""
+    """held messages get the queue's messageTtl, if any, instead of the TTL that they have kept, so that none expires now; needs recover"""
 
 
 class CloseCircuitsRequest(TypedDict):
     cursor: NotRequired[str]
     """nextCursor of the previous page"""
     exceptSkipped: NotRequired[bool]
-    """with recover: leaves out the skipped dead letters, which newer messages may have superseded"""
+    """default true: the skipped dead letters stay; false recovers them too, although newer messages may have superseded them"""
     limit: NotRequired[int]
     """most circuits of a page; default 100"""
     recover: NotRequired[bool]
-    """whether to recover the dead letters of the key, in order and before newer messages; default false: they stay dead letters"""
+    """default true: the key's failed and held messages return to the queue, in order and before newer messages; false abandons them, as skipped dead letters"""
     renewTtl: NotRequired[bool]
-    """with recover: held messages get the queue's messageTtl, if any, instead of the TTL that they have kept, so that none expires now"""
+    """held messages get the queue's messageTtl, if any, instead of the TTL that they have kept, so that none expires now; needs recover"""
 
 
 class CloseCircuitsResult(TypedDict):
@@ -446,7 +448,7 @@ class CloseCircuitsResult(TypedDict):
     skipped: int
     """those of messages that had been skipped"""
     warning: NotRequired[str]
-    """present if the queue's deadLetterRetention will remove the remaining dead letters of a close without recover"""
+    """present if the queue's deadLetterRetention will remove the remaining dead letters of a close with recover: false"""
 
 
 class CommitFrame(TypedDict):
@@ -1810,7 +1812,7 @@ class PointPatch(TypedDict):
     paused: NotRequired[str | None]
     """why the readers get no messages from now on; \"\": they get them again"""
     retry: NotRequired[RetryPatch]
-    """backoff between attempts, with the defaults of queues"""
+    """backoff between attempts; the default maxDelay of a point is 30s"""
     singleActive: NotRequired[bool]
     """one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway. The readers connect again"""
 
@@ -1843,7 +1845,7 @@ PointSettings = TypedDict(
         # 2 to 64 partitions make a consumer group. An existing point can change to a multiple of its number, and ignores a divisor; default: the partitions that the point has, or 1 for a new point
         "partitions": "NotRequired[int]",
         "point": "str",
-        # backoff between attempts
+        # backoff between attempts; the default maxDelay of a point is 30s
         "retry": "NotRequired[RetryPatch]",
         # one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; default: a new reader ends the one before it
         "singleActive": "NotRequired[bool]",
@@ -1981,7 +1983,7 @@ class PolicyPatch(TypedDict):
     limit: NotRequired[LimitPatch]
     """limits on the messages that wait in a queue"""
     maxDeliveries: NotRequired[int]
-    """number of failed attempts after which a message becomes a dead letter; default 5; 0: never"""
+    """number of failed attempts after which a message becomes a dead letter; default 20; 0: never"""
     maxPriority: NotRequired[int]
     """maximum priority in a standard queue; higher ones are capped; default 9"""
     messageTtl: NotRequired[str | timedelta]
@@ -2013,7 +2015,7 @@ class PollRequest(TypedDict):
     lease: NotRequired[str]
     """lease of the messages; default: the lease of the queue's policy"""
     max: NotRequired[int]
-    """maximum number of messages; default 10; large payloads make it fewer"""
+    """maximum number of messages; large payloads make it fewer. Default: 10, and from a FIFO queue only one of each routing key"""
     routingKeys: NotRequired[list[str]]
     """only messages with these routing keys; an empty list takes any message"""
     wait: NotRequired[str]
@@ -2183,7 +2185,7 @@ class Published(TypedDict):
     version: NotRequired[int]
     """versioned streams: number of the message among those of its routing key, from 1"""
     warning: NotRequired[str]
-    """present if the message expires before it is due"""
+    """only from a broker of an earlier release, which accepts a message that expires before it is due"""
 
 
 class PurgeDeadLettersRequest(TypedDict):
@@ -2203,10 +2205,12 @@ class PurgeDeadLettersResult(TypedDict):
 
 
 class PurgeResult(TypedDict):
+    inFlight: NotRequired[int]
+    """number of messages that were left, because consumers have them"""
     purged: int
-    """number of messages that were removed"""
+    """number of messages that were removed, including those that circuits held"""
     warning: NotRequired[str]
-    """present if dead letters stay behind an open circuit, which may deliver them later"""
+    """present if messages were left in flight"""
 
 
 class Rates(TypedDict):
@@ -2634,7 +2638,7 @@ class RetentionPatch(TypedDict):
 
 class Retry(TypedDict):
     baseDelay: str
-    """backoff before the first retry"""
+    """backoff before the first retry; given alone, it raises a queue's lower maxDelay"""
     jitter: float
     """fraction of the backoff that is random, from 0 to 1"""
     maxDelay: str
@@ -2655,11 +2659,11 @@ class RetryNowResult(TypedDict):
 
 class RetryPatch(TypedDict):
     baseDelay: NotRequired[str | timedelta]
-    """backoff before the first retry; default 1s"""
+    """backoff before the first retry; given alone, it raises a queue's lower maxDelay; default 1s"""
     jitter: NotRequired[float]
     """fraction of the backoff that is random, from 0 to 1; default 0.2"""
     maxDelay: NotRequired[str | timedelta]
-    """maximum backoff before a retry; default 30s"""
+    """maximum backoff before a retry; default 1h"""
     strategy: NotRequired[Literal["exponential", "fixed"]]
     """retry backoff: exponential doubles the delay after each attempt, fixed keeps it; default exponential"""
 
