@@ -8,7 +8,7 @@ import (
 
 // PollRequest asks for messages of a queue.
 type PollRequest struct {
-	Max         int      `json:"max,omitempty" minimum:"1" maximum:"1000" doc:"maximum number of messages; default 10; large payloads make it fewer"`
+	Max         int      `json:"max,omitempty" minimum:"1" maximum:"1000" doc:"maximum number of messages; large payloads make it fewer. Default: 10, and from a FIFO queue only one of each routing key"`
 	Wait        Duration `json:"wait,omitempty" doc:"long polling: how long to wait for the first message, at most 60s; default 0s"`
 	Lease       Duration `json:"lease,omitempty" doc:"lease of the messages; default: the lease of the queue's policy"`
 	RoutingKeys []string `json:"routingKeys,omitempty" nullable:"false" doc:"only messages with these routing keys; an empty list takes any message"`

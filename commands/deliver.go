@@ -10,6 +10,9 @@ import "context"
 // If payloads are large, Poll returns fewer messages than Max, but at least one. If the context ends, it releases the
 // messages that were claimed for the caller.
 //
+// From a FIFO queue, Poll may return several messages of a key, unless req.OnePerKey is set. If one of them fails, release
+// the later ones.
+//
 // The errors are channel_not_found, and invalid_field for a value out of range. While the views are rebuilt or the
 // database is unavailable, Poll retries until the wait is over, and then returns views_rebuilding or database_unavailable.
 func (b Broker) Poll(ctx context.Context, req PollRequest) ([]Delivery, error) {

@@ -29,7 +29,7 @@ $$;
 
 create function leat.poll(
     queue        text,
-    max          integer default 10,
+    max          integer default null,
     lease        interval default null,
     routing_keys text[] default null,
     consumer     text default null
@@ -55,7 +55,7 @@ declare
     source          integer;
     published_to_id integer := entry.id; -- the channel whose name is in published_to
 begin
-    if max is null or max not between 1 and 1000 then
+    if max not between 1 and 1000 then
         raise exception 'max must be from 1 to 1000' using errcode = 'LE003', column = 'max';
     elsif lease <= interval '0' or lease > interval '24 hours' then
         raise exception 'lease must be greater than 0 and at most 24 hours' using errcode = 'LE003', column = 'lease';
@@ -67,7 +67,7 @@ begin
     for receipt, message_id, origin_message_id, routing_key, payload, content_type, headers, priority, attempt, published_at, lease_until, source, caused_by in
         select c.delivery || ':' || c.message_id, c.message_id, c.origin_id, c.key, c.payload, coalesce(c.content_type, 'application/json'),
             c.headers::jsonb, c.priority, c.attempt, c.published_at, c.lease_until, c.published_to, leat_core.cause_ids(c.causes)
-        from leat_core.claim(entry.id, array[max], array[lease], array[actor], routing_keys, null, 1, true) c
+        from leat_core.claim(entry.id, array[coalesce(max, 10)], array[lease], array[actor], routing_keys, null, 1, true, array[max is null]) c
     loop
         -- The leasing statement may return messages that were committed after its snapshot was taken. It cannot see
         -- their large payloads or their channels, so fetch those with separate statements.
@@ -83,7 +83,7 @@ begin
     end loop;
 end
 $$;
-comment on function leat.poll is 'Leases up to max messages of a queue. If lease is null, the default of the queue applies. consumer is a name that the log keeps beside the role.';
+comment on function leat.poll is 'Leases up to max messages of a queue. If max is null, it leases up to 10, and only one of each key of a FIFO queue. If lease is null, the default of the queue applies. consumer is a name that the log keeps beside the role.';
 
 -- Settles messages by their receipts. action is ack, or one of the actions of leat_core.settle. Returns one row per
 -- receipt. Its result is the value of the settled parameter if this call settled the message, and otherwise what had

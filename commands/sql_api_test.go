@@ -184,7 +184,7 @@ func TestInvisibleHeadBlocksItsKey(t *testing.T) {
 	pool := dbtest.Borrow(t)
 	exec(t, pool, `select leat_core.declare_channel('f', 'queue', 'fifo', '{"base_delay": "0 s", "max_delay": "0 s"}', 'test')`)
 	exec(t, pool, `select leat.publish('f', convert_to(n::text, 'UTF8'), 'k') from generate_series(1, 3) n`)
-	receipts := texts(t, pool, `select receipt from leat.poll('f')`)
+	receipts := texts(t, pool, `select receipt from leat.poll('f', 10)`)
 	require.Len(t, receipts, 3)
 	exec(t, pool, `select leat.extend('f', array[$1], '1 hour')`, receipts[0])
 	exec(t, pool, `select leat.extend('f', $1, '1 microsecond')`, receipts[1:])
@@ -192,7 +192,7 @@ func TestInvisibleHeadBlocksItsKey(t *testing.T) {
 	exec(t, pool, `select leat.publish('f', '4', 'k')`)
 	require.Empty(t, texts(t, pool, `select receipt from leat.poll('f')`))
 	exec(t, pool, `select leat.ack('f', array[$1])`, receipts[0])
-	require.Equal(t, []string{"2", "3", "4"}, texts(t, pool, `select convert_from(payload, 'UTF8') from leat.poll('f')`))
+	require.Equal(t, []string{"2", "3", "4"}, texts(t, pool, `select convert_from(payload, 'UTF8') from leat.poll('f', 10)`))
 }
 
 // G4: an uncommitted publish to a FIFO key hides none of the key's committed messages. If the key is drained meanwhile,

@@ -88,7 +88,7 @@ func TestG4ExpiredBehindTheHead(t *testing.T) {
 	exec(t, pool, `select leat.publish('f', '2', 'k', expires_at => clock_timestamp() + interval '1 hour')`)
 	exec(t, pool, `select leat.publish('f', '3', 'k')`)
 	endTTL(t, pool)
-	got := texts(t, pool, `select receipt from leat.poll('f')`)
+	got := texts(t, pool, `select receipt from leat.poll('f', 10)`)
 	require.Len(t, got, 1)
 	exec(t, pool, `select leat.ack('f', $1)`, got)
 	require.Empty(t, texts(t, pool, `select receipt from leat.poll('f')`))

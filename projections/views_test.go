@@ -141,7 +141,7 @@ func TestG2PublishWhileViewsAreLost(t *testing.T) {
 	exec(t, pool, `select leat.publish('f', 'later', 'other')`)
 	exec(t, pool, `select leat.sweep(null)`) // moves both messages from leat.unplaced into the queue
 	require.Empty(t, differences(t, views, false))
-	rows, err := pool.Query(ctx, `select convert_from(payload, 'UTF8') from leat.poll('f', routing_keys => '{other}')`)
+	rows, err := pool.Query(ctx, `select convert_from(payload, 'UTF8') from leat.poll('f', 10, routing_keys => '{other}')`)
 	require.NoError(t, err)
 	var payloads []string
 	for rows.Next() {

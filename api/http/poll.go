@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"context"
+	"math"
 	"net/http"
 	"time"
 
@@ -23,8 +24,11 @@ var pollDoc = operation{
 // defaultPollMessages is how many messages a poll takes at most, unless the request says.
 const defaultPollMessages = 10
 
+// noMax is what a request's max holds before decoding, to distinguish an absent field from any that a caller would send.
+const noMax = math.MinInt
+
 func (s *server) poll(c *call) error {
-	body := api.PollRequest{Max: defaultPollMessages, Lease: wire.NoLease}
+	body := api.PollRequest{Max: noMax, Lease: wire.NoLease}
 	if err := c.decodeBody(&body); err != nil {
 		return err
 	}
@@ -37,7 +41,9 @@ func (s *server) poll(c *call) error {
 		Queue: c.nameParam(), Consumer: body.Consumer, Max: body.Max,
 		Wait: time.Duration(body.Wait), RoutingKeys: body.RoutingKeys,
 	}
-	if body.Max < 1 {
+	if body.Max == noMax { // a caller that has not asked for a batch may not know to release the rest of a key after a failure
+		request.Max, request.OnePerKey = defaultPollMessages, true
+	} else if body.Max < 1 {
 		return invalidFieldError("max", "must be at least 1")
 	}
 	var err error

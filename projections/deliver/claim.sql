@@ -112,6 +112,8 @@ $$;
 -- the queue's floor, and raises the floor if it still had to skip many dead entries.
 --
 -- may_stay_open says that the transaction is not the broker's own, so the claim locks no more than it needs.
+--
+-- If one_per_key[i] is true, request i gets at most one message of each key of a FIFO queue.
 create function leat_core.claim(
     queue        integer,
     wants        integer[],
@@ -120,7 +122,8 @@ create function leat_core.claim(
     routing_keys text[],
     from_ids     bigint[],
     grain        integer,
-    may_stay_open boolean
+    may_stay_open boolean,
+    one_per_key  boolean[] default null
 ) returns table (
     request      integer,
     delivery     bigint,
@@ -186,7 +189,7 @@ begin
         perform leat_core.unmix_ready(channel, routing_keys, from_ids, wants, not may_stay_open or routing_keys is null);
     end if;
     if channel.mode = 'fifo' then
-        fifo := leat_core.pick_fifo(queue, now_, wants, routing_keys, coalesce(from_ids[1], 0), grain);
+        fifo := leat_core.pick_fifo(queue, now_, wants, routing_keys, coalesce(from_ids[1], 0), grain, one_per_key);
         picks := fifo.picks;
         suspect_probes := fifo.suspect_probes;
     elsif channel.key_concurrency > 0 then

@@ -1,7 +1,7 @@
 -- Picks messages of a FIFO queue. Locks as many free lanes as seem necessary, and reads their runs in a later
 -- statement, which sees everything that was committed before the locks. A lane serves only one request, so that a key
 -- has only one delivery in flight. Once a request has the minimum batch size (grain), the next lane goes to the next
--- request.
+-- request. A request with one_per_key takes only the first message of each lane.
 --
 -- If the first message of a key has expired, it is dropped or dead-lettered before the following ones are picked. If a
 -- later message has expired, only those before it are picked. After a mass expiry, a claim does that for only a few keys. It passes
@@ -15,6 +15,7 @@ create function leat_core.pick_fifo(
     routing_keys text[],
     from_id      bigint,
     grain        integer,
+    one_per_key  boolean[],
     out picks          leat.pick[],
     out suspect_probes bigint[]
 )
@@ -22,7 +23,7 @@ language plpgsql
 set enable_sort = off as $$ -- leat_core.claim provides the other planner settings
 declare
     total           integer := 0; -- messages that the requests still want
-    largest_request integer := 0;
+    largest_request integer := 0; -- the most messages that a request takes from one lane
     every cursor for
         select l.ctid as tid, l.routing_key, l.head_id, case when largest_request = 1 then 1 else (
             select sum(r.size) from (select w.size from leat_core.lane_runs(queue, l.routing_key, l.head_id) w limit largest_request) r) end as estimated
@@ -73,9 +74,9 @@ declare
     due             timestamptz;
 begin
     picks := '{}';
-    foreach part in array wants loop
-        total := total + part;
-        largest_request := greatest(largest_request, part);
+    for n in 1 .. cardinality(wants) loop
+        total := total + wants[n];
+        largest_request := greatest(largest_request, case when one_per_key[n] then 1 else wants[n] end);
     end loop;
     if routing_keys is not null then
         open keyed;
@@ -169,8 +170,8 @@ begin
             request := open[turn];
             got := 0;
             foreach run in array lane.runs loop
-                exit when run.expired or run.delayed or got = needs[request];
-                part := least(needs[request] - got, run.size);
+                exit when run.expired or run.delayed or got = case when one_per_key[request] then 1 else needs[request] end;
+                part := case when one_per_key[request] then 1 else least(needs[request] - got, run.size) end;
                 picks := picks || row(run.tid, request, 1, part, run.size)::leat.pick;
                 got := got + part;
             end loop;

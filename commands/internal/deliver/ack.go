@@ -43,6 +43,7 @@ func (dl *Deliverer) afterAck(ctx context.Context, done *ackJob, began time.Time
 	result, err := dl.buildSettleResult(ctx, s, done.statuses, done.position, outcomeAcked)
 	dl.env.Metrics.Acked.Add(float64(result.Settled))
 	if err == nil && result.Settled > 0 && (s.channel.FIFO && done.unblockedKeys || s.channel.KeysBounded) {
+		dl.rewindScanToAcks(s)
 		dl.env.Notifier.Committed(s.channel.ID) // the ack makes the next message of each key ready
 	}
 	return result, err

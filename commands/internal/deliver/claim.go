@@ -47,7 +47,7 @@ const claimedColumns = `c.request, c.delivery, c.lease_until, c.message_id, c.or
 
 const claimSQL = `-- commands.claim
 select ` + claimedColumns + `
-from leat_core.claim($1, $2, $3, $4, $5, $6, $7, may_stay_open => false) c`
+from leat_core.claim($1, $2, $3, $4, $5, $6, $7, may_stay_open => false, one_per_key => $8) c`
 
 const settledPositionSQL = `-- commands.settledPosition
 select leat_core.settled_position()`
@@ -90,9 +90,22 @@ func (c *claimJob) statements() (statements []stmt.Statement) {
 	}
 	return append(statements, stmt.Statement{
 		SQL:  claimSQL,
-		Args: []any{c.channel.ID, requests.wants, requests.leases, requests.consumers, keys, c.scanStart.array(), c.roundRobinQuantum},
+		Args: []any{c.channel.ID, requests.wants, requests.leases, requests.consumers, keys, c.scanStart.array(), c.roundRobinQuantum, c.onePerKey()},
 		Read: c.scan,
 	})
+}
+
+// onePerKey returns which waiters take only one message of each key, or nil if none does.
+func (c *claimJob) onePerKey() (flags []bool) {
+	for i, w := range c.waiters {
+		if c.channel.FIFO && w.req.OnePerKey {
+			if flags == nil {
+				flags = make([]bool, len(c.waiters))
+			}
+			flags[i] = true
+		}
+	}
+	return flags
 }
 
 // completeDeliveries completes the deliveries after the commit: it loads large payloads and, for copies, the name of the original

@@ -27,6 +27,7 @@ type ConsumeRequest struct {
 	Prefetch    int           // how many deliveries may be outstanding, 1 to 65,535
 	Lease       time.Duration // how long a delivery belongs to the consumer; 0: the queue's lease
 	RoutingKeys []string      // only messages with one of these keys; none: any
+	OnePerKey   bool          // from a FIFO queue, a key's next message comes only once the one before is settled
 	Priority    int           // at one broker, waiting consumers with a higher priority get messages first; polls have 0
 	// Exclusive refuses all other consumers of the queue, at all brokers. If it has one already, the
 	// error is queue_in_use.
@@ -217,7 +218,7 @@ func (c *Consumer) Independent() bool {
 
 func (c *Consumer) newPollRequest(room int) PollRequest {
 	r := c.request
-	return PollRequest{Queue: r.Queue, Consumer: r.Consumer, Max: room, Lease: c.nextLease(), RoutingKeys: r.RoutingKeys}
+	return PollRequest{Queue: r.Queue, Consumer: r.Consumer, Max: room, Lease: c.nextLease(), RoutingKeys: r.RoutingKeys, OnePerKey: r.OnePerKey}
 }
 
 // Next waits until the prefetch window has room and messages arrive. After the idle timeout, it returns no messages and

@@ -41,6 +41,7 @@ type dispatcher struct {
 	lastClaimLarge   bool      // the last claim found enough messages to justify its own commit
 	maxPerWaiter     int       // maximum messages per waiter; lower if messages are large
 	lowestReleasedID int64     // lowest ID of the messages released since the last claim
+	followsAcks      bool      // a waiter has asked for one message per key, so FIFO acks rewind the scan
 	emptySince       time.Time // when the queue was last found empty; zero after a wake-up
 	checkedAt        time.Time // when the last fallback check that covered the queue began
 	gatherer         batch.Gatherer

@@ -21,6 +21,7 @@ type PollRequest struct {
 	Wait        time.Duration // how long to wait for the first message, at most a minute
 	Lease       time.Duration // how long the messages belong to the consumer; 0: the queue's lease
 	RoutingKeys []string      // take only messages with one of these keys; none: any key
+	OnePerKey   bool          // from a FIFO queue, take at most one message of each key
 }
 
 // Delivery is a message that was delivered under a lease. It belongs to the consumer until

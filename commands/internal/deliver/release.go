@@ -66,6 +66,18 @@ func (dl *Deliverer) rewindScan(queue domain.ChannelID, receipts []domain.Receip
 	}
 }
 
+// rewindScanToAcks rewinds the next scan to acked messages, if the queue is consumed one message per key. Scans may have moved on
+// with other keys meanwhile, and each message of a key that lags would wait for a full scan.
+func (dl *Deliverer) rewindScanToAcks(s settlement) {
+	dl.mu.Lock()
+	d := dl.dispatchers[s.channel.ID]
+	follows := d != nil && d.followsAcks
+	dl.mu.Unlock()
+	if follows {
+		dl.rewindScan(s.channel.ID, s.receipts)
+	}
+}
+
 // Limits for releasing the messages of a consumer that went away, and for retrying that release.
 const (
 	releaseRetryTimeout  = 5 * time.Second

@@ -89,6 +89,9 @@ func (d *dispatcher) reserveWaiter(messages int) *waiter {
 	if w.hasKeyFilter() || w.ack != nil || w.err != nil || messages > w.req.Max || len(d.waiters) > 1 && messages > d.deliveryRate.quantum(time.Now(), len(d.waiters)) {
 		return nil
 	}
+	if messages > 1 && d.channel.FIFO && w.req.OnePerKey { // they may share a key
+		return nil
+	}
 	w.claiming = true
 	d.noDirectDeliveryUntil = time.Now().Add(forever)
 	return w

@@ -127,6 +127,7 @@ func (dl *Deliverer) enqueue(ch core.Channel, w *waiter) (d *dispatcher, first b
 		at--
 	}
 	d.waiters = slices.Insert(d.waiters, at, w)
+	d.followsAcks = d.followsAcks || ch.FIFO && w.req.OnePerKey
 	d.gatherer.Came(len(d.waiters), false)
 	now := time.Now()
 	if w.hasKeyFilter() || w.ack != nil || w.expired(now) || now.Sub(d.emptySince) > fallbackInterval {
