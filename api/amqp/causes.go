@@ -100,7 +100,7 @@ func (c *connection) causeAuthorizer() func(channel string) error {
 }
 
 // allAcksTrackCauses reports whether all acks of a transaction come from consumers that opted in to cause tracking.
-func allAcksTrackCauses(list []txSettlement) bool {
+func allAcksTrackCauses(list []channelSettlement) bool {
 	for _, s := range list {
 		if s.kind == acked && (!s.source.tracksCauses || !s.isQueueAck()) {
 			return false

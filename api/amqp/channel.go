@@ -37,12 +37,13 @@ type channel struct {
 	minUnackedTag      uint64                     // lower bound of the tags in unacked
 	unacked            map[uint64]unackedDelivery
 	settledInTx        int // deliveries settled in the open transaction, over all consumers and basic.get
+	requeues           requeues
 }
 
 // transaction buffers publishes and settlements until tx.commit.
 type transaction struct {
 	publishes   []*incomingMessage
-	settlements []txSettlement
+	settlements []channelSettlement
 }
 
 func newChannel(c *connection, id uint16) *channel {
@@ -85,6 +86,10 @@ func (ch *channel) handleMethod(m codec.Method) error {
 		return ch.reply(false, &codec.ChannelFlowOK{Active: true})
 	case *codec.ChannelFlowOK:
 		return nil
+	case *codec.BasicCancel:
+		ch.resolveHeldRejects(m.ConsumerTag)
+	default:
+		ch.resolveHeldRejects("")
 	}
 	ch.flushAndWait() // store earlier publishes and acks first, since this method may depend on them
 	if ch.isClosing() {
@@ -145,7 +150,7 @@ func (ch *channel) handleAfterFlush(m codec.Method) error {
 		return ch.handleTxRollback()
 	case *codec.ChannelClose:
 		ch.connection.removeChannel(ch)
-		ch.stopAndRequeue()
+		ch.stopAndRequeue(false)
 		return ch.reply(false, &codec.ChannelCloseOK{})
 	default:
 		return newFault(commandInvalid, "clients cannot send this method on a channel")
@@ -192,7 +197,7 @@ func (ch *channel) closeWithFault(f *fault) {
 	ch.mu.Unlock()
 	if !closing {
 		ch.connection.sendMethod(ch.id, &codec.ChannelClose{ReplyCode: f.code, ReplyText: f.Error(), ClassID: f.method.Class, MethodID: f.method.Method})
-		ch.stopAndRequeue()
+		ch.stopAndRequeue(false)
 	}
 }
 
@@ -213,7 +218,7 @@ func (ch *channel) closeOnAckTimeout(timeout time.Duration) {
 		<-c.ended
 	}
 	ch.connection.sendMethod(ch.id, &codec.ChannelClose{ReplyCode: f.code, ReplyText: f.Error()})
-	ch.requeueUnsettled(failed)
+	ch.requeueUnsettled(failed, false)
 }
 
 // handleWhileClosing discards the methods that arrive on a channel that the broker has closed. The client may be closing it at the
@@ -222,15 +227,17 @@ func (ch *channel) handleWhileClosing(m codec.Method) error {
 	switch m.(type) {
 	case *codec.ChannelCloseOK:
 		ch.connection.removeChannel(ch)
-		ch.stopAndRequeue() // finish the cleanup of a channel that was closed for a processing timeout
+		ch.stopAndRequeue(false) // finish the cleanup of a channel that was closed for a processing timeout
 	case *codec.ChannelClose:
 		return ch.reply(false, &codec.ChannelCloseOK{})
 	}
 	return nil
 }
 
-// stopAndRequeue stops the channel's consumers and requeues its unsettled messages.
-func (ch *channel) stopAndRequeue() {
+// stopAndRequeue stops the channel's consumers and requeues its unsettled messages. lost says that the connection has ended
+// without a close from either side.
+func (ch *channel) stopAndRequeue(lost bool) {
+	ch.flushHeldRejects()
 	ch.mu.Lock()
 	consumers := append(slices.Collect(maps.Values(ch.consumers)), ch.cancelledConsumers...)
 	ch.closing = true
@@ -248,7 +255,7 @@ func (ch *channel) stopAndRequeue() {
 	if ch.tx != nil {
 		ch.rollbackTransaction()
 	}
-	ch.requeueUnsettled(failed)
+	ch.requeueUnsettled(failed, lost)
 	for _, c := range consumers {
 		c.close()
 	}
@@ -301,7 +308,7 @@ func (ch *channel) handleBasicRecover(requeue bool, resp codec.Method) error {
 	if !requeue {
 		return newFault(notImplemented, "requeue=false")
 	}
-	ch.requeueUnsettled(returned)
+	ch.requeueUnsettled(returned, false)
 	return ch.reply(resp == nil, resp)
 }
 

@@ -17,6 +17,10 @@ import (
 // directReplyQueue is the pseudo-queue of RabbitMQ's direct reply-to.
 const directReplyQueue = "amq.rabbitmq.reply-to"
 
+// batchesArgument is the consumer argument that asks for several messages of a FIFO key at a time. An AMQP client cannot release
+// the later ones when one fails, so by default it gets a key's next message only once the one before is settled.
+const batchesArgument = "leat-batches"
+
 // consumer pushes the messages of a queue or stream to a client.
 type consumer struct {
 	deliverySource
@@ -57,6 +61,7 @@ func (ch *channel) consume(m *codec.BasicConsume) error {
 	}
 	ch.connection.warnAboutArguments(found.Name, consumerWarnings(m.Arguments))
 	c.tracksCauses = m.Arguments.Get(causeTrackingArgument) == true
+	c.usesPolicy = found.Kind == spec.Queue && found.AMQP == nil
 	if c.tag == "" {
 		c.tag = "amq.ctag-" + rand.Text()
 	}
@@ -99,6 +104,10 @@ func (ch *channel) queueToConsume(queue string) (found commands.Declared, err er
 
 // prepareDeliveryLoop returns the function that runs the consumer.
 func (c *consumer) prepareDeliveryLoop(m *codec.BasicConsume, found commands.Declared) (run func() error, err error) {
+	batches, isBoolean := m.Arguments.Get(batchesArgument).(bool)
+	if !isBoolean && m.Arguments.Get(batchesArgument) != nil {
+		return nil, newFault(preconditionFailed, "invalid arg '%s' for %s: it must be a boolean", batchesArgument, c.connection.queueAddress(m.Queue))
+	}
 	if c.prefetch = c.channel.consumerPrefetch; c.prefetch == 0 || m.NoAck {
 		c.prefetch = maxUnacked
 	}
@@ -117,6 +126,7 @@ func (c *consumer) prepareDeliveryLoop(m *codec.BasicConsume, found commands.Dec
 	request := commands.ConsumeRequest{
 		Queue: found.Name, Consumer: c.connection.actor, Client: c.connection.conn.RemoteAddr().String(),
 		Prefetch: prefetch, Lease: leaseDuration, Held: true, Exclusive: m.Exclusive, Priority: int(priority), Single: single,
+		OnePerKey: !batches && !m.NoAck, // with no-ack, sending a message settles it
 	}
 	var opened *commands.Consumer
 	err = c.connection.retryWhileUnavailable(func(ctx context.Context) error {
@@ -228,6 +238,7 @@ func (c *consumer) endWithError(err error) {
 		c.connection.server.Logger.Error("an AMQP consumer failed", "client", c.connection.name, "queue", c.queueChannelName, "error", err)
 	}
 	ch := c.channel
+	ch.flushHeldRejects()
 	ch.mu.Lock()
 	delete(ch.consumers, c.tag)
 	// Keep the consumer open while it has unacked messages, because closing it would release them without counting the

@@ -43,13 +43,14 @@ func (ch *channel) handleBasicGet(m *codec.BasicGet) error {
 	if err != nil {
 		return err
 	}
+	ch.mu.Lock()
 	from := ch.basicGetSources[found.Name]
 	if from == nil {
 		from = &deliverySource{connection: c, queueChannelName: found.Name}
-		ch.mu.Lock()
 		ch.basicGetSources[found.Name] = from
-		ch.mu.Unlock()
 	}
+	from.usesPolicy = found.AMQP == nil // the name may belong to another queue by now
+	ch.mu.Unlock()
 	message := outgoingMessage{
 		unackedDelivery: unackedDelivery{source: from, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers, priority: d.Priority,
 		publishedTo: d.PublishedTo, routingKey: d.RoutingKey, redelivered: d.Redelivered, fromQuorumQueue: isQuorum(found), attempt: d.Attempt, causedBy: d.CausedBy,

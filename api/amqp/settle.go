@@ -17,10 +17,12 @@ const (
 	acked    settlementKind = iota
 	returned                // requeued at its original position, by basic.nack or basic.recover; the attempt counts
 	failed                  // likewise, by basic.reject or the end of the channel; only delayed retry tells the two apart
+	retried                 // takes the place of both on a queue that was not declared over AMQP; waits for its backoff
+	released                // on such a queue, given back by a worker that stops; the attempt does not count
 	rejected                // the message becomes a dead letter
 )
 
-func (k settlementKind) requeues() bool { return k == returned || k == failed }
+func (k settlementKind) requeues() bool { return k != acked && k != rejected }
 
 // orRejected returns the kind if the client asks to requeue, and otherwise rejected.
 func (k settlementKind) orRejected(requeue bool) settlementKind {
@@ -43,8 +45,8 @@ type settlement struct {
 	kind settlementKind
 }
 
-// txSettlement is a settlement that waits for tx.commit.
-type txSettlement struct {
+// channelSettlement is a settlement with its delivery tag, which it needs while it is held back or waits for tx.commit.
+type channelSettlement struct {
 	settlement
 	tag uint64
 }
@@ -61,6 +63,8 @@ type deliverySource struct {
 	unackedCount int  // unacked messages
 	settledInTx  int  // messages settled in an open transaction, which still count against prefetch
 	hasRequeued  bool // the client requeued a message, which must precede the read-ahead messages
+	usesPolicy   bool // the queue was not declared over AMQP, so requeues follow its retry policy
+	cancelled    bool // the client has cancelled the consumer
 
 	mu                 sync.Mutex
 	pendingSettlements []settlement
@@ -199,41 +203,33 @@ func (ch *channel) settle(tag uint64, multiple bool, how settlementKind) error {
 		tags = ch.unackedUpTo(tag)
 	}
 	for _, tag := range tags {
-		s := txSettlement{settlement{ch.removeUnacked(tag), how}, tag}
+		s := channelSettlement{settlement{ch.removeUnacked(tag), how}, tag}
 		if ch.tx != nil {
-			ch.tx.settlements = append(ch.tx.settlements, s)
 			s.source.settledInTx++
 			ch.settledInTx++
+		}
+		if how.requeues() && s.source.usesPolicy {
+			ch.requeueByPolicy(s)
 			continue
 		}
-		s.source.enqueueSettlement(s.settlement)
-		if _, queue := s.source.handle.(queueHandle); queue && how.requeues() {
-			s.source.hasRequeued = true
+		if !how.requeues() { // a requeue may be one of a series that also covers other queues
+			ch.resumeWork()
 		}
+		ch.record(s)
 	}
 	ch.wakeConsumers()
 	return nil
 }
 
-// takeAllUnacked returns what the client has not settled, in the order of the deliveries.
-func (ch *channel) takeAllUnacked() (list []unackedDelivery) {
-	ch.mu.Lock()
-	defer ch.mu.Unlock()
-	for _, tag := range ch.unackedUpTo(ch.lastDeliveryTag) {
-		list = append(list, ch.removeUnacked(tag))
+// record keeps a settlement for tx.commit, or else has it stored. The caller holds mu.
+func (ch *channel) record(s channelSettlement) {
+	if ch.tx != nil {
+		ch.tx.settlements = append(ch.tx.settlements, s)
+		return
 	}
-	ch.wakeConsumers()
-	return list
-}
-
-// requeueUnsettled requeues the client's unsettled messages.
-func (ch *channel) requeueUnsettled(how settlementKind) {
-	by := map[*deliverySource][]settlement{}
-	for _, d := range ch.takeAllUnacked() {
-		by[d.source] = append(by[d.source], settlement{d, how})
-	}
-	for from, list := range by {
-		from.storeByKind(list)
+	s.source.enqueueSettlement(s.settlement)
+	if _, queue := s.source.handle.(queueHandle); queue && s.kind.requeues() {
+		s.source.hasRequeued = true
 	}
 }
 
@@ -246,7 +242,9 @@ func (s *deliverySource) storeByKind(all []settlement) {
 	for _, one := range all {
 		by[one.kind] = append(by[one.kind], one)
 	}
-	for _, how := range []settlementKind{returned, failed, acked, rejected} { // rejects last: a dead letter routed back to the queue must follow requeued messages
+	// Releases come first, so that a circuit which a failure opens holds those messages. Rejects come last, because a dead letter
+	// that is routed back to the queue must follow the requeued messages.
+	for _, how := range []settlementKind{released, returned, failed, retried, acked, rejected} {
 		list := by[how]
 		retry := s.connection.retrySettle
 		if how == acked { // acks need no per-attempt timeout here, because their batch has its own deadline
@@ -281,10 +279,14 @@ func (s *deliverySource) storeSettlements(ctx context.Context, how settlementKin
 		return s.handle.settle(ctx, how, list)
 	}
 	request := s.settleRequestOf(list)
-	if how == acked {
-		return lostLeaseAsError(s.connection.server.Commands.Ack(ctx, request))
+	switch broker := s.connection.server.Commands; how {
+	case acked:
+		return lostLeaseAsError(broker.Ack(ctx, request))
+	case released:
+		return lostLeaseAsError(broker.Release(ctx, request))
+	default:
+		return lostLeaseAsError(broker.Nack(ctx, nackRequestOf(how, request)))
 	}
-	return lostLeaseAsError(s.connection.server.Commands.Nack(ctx, nackRequestOf(how, request)))
 }
 
 func (s *deliverySource) settleRequestOf(list []settlement) commands.SettleRequest {
@@ -294,6 +296,9 @@ func (s *deliverySource) settleRequestOf(list []settlement) commands.SettleReque
 func nackRequestOf(how settlementKind, request commands.SettleRequest) commands.NackRequest {
 	if how == rejected {
 		return commands.NackRequest{SettleRequest: request, Action: commands.DeadLetterAction}
+	}
+	if how == retried {
+		return commands.NackRequest{SettleRequest: request, Action: commands.RetryAction}
 	}
 	nack := commands.NackRequest{SettleRequest: request, Action: commands.RetryAction, Delay: new(time.Duration), Requeue: "failed"}
 	if how == returned {
@@ -320,6 +325,9 @@ func (h queueHandle) settle(ctx context.Context, how settlementKind, list []sett
 			receipts[i] = s.receipt
 		}
 		return h.AckReceipts(ctx, receipts)
+	}
+	if how == released {
+		return lostLeaseAsError(h.Release(ctx, receiptStrings(list)))
 	}
 	return lostLeaseAsError(h.Nack(ctx, nackRequestOf(how, commands.SettleRequest{Receipts: receiptStrings(list)})))
 }

@@ -47,7 +47,7 @@ func (ch *channel) commit() error {
 // settleCommitted frees the prefetch slots of a committed transaction and applies its rejections. As in RabbitMQ,
 // requeues come before dead-lettering. If the transaction has also published to the queue of a requeued message, a consumer
 // with room for both can get them in either order, whereas RabbitMQ delivers the new one first.
-func (ch *channel) settleCommitted(list []txSettlement) {
+func (ch *channel) settleCommitted(list []channelSettlement) {
 	var dead []settlement
 	ch.mu.Lock()
 	ch.releaseTxPrefetch(list)
@@ -79,7 +79,7 @@ func (ch *channel) settleCommitted(list []txSettlement) {
 
 // releaseTxPrefetch stops counting the messages settled in a finished transaction against the prefetch limit. The caller
 // holds mu.
-func (ch *channel) releaseTxPrefetch(list []txSettlement) {
+func (ch *channel) releaseTxPrefetch(list []channelSettlement) {
 	for _, s := range list {
 		s.source.settledInTx--
 	}
@@ -89,7 +89,7 @@ func (ch *channel) releaseTxPrefetch(list []txSettlement) {
 // markRequeued flags the consumers that must get a requeued message before any other waiting message. These are the
 // queue consumers whose first settlement in the list is a requeue, and whose prefetch window was full before it. The
 // caller holds mu.
-func (ch *channel) markRequeued(list []txSettlement) {
+func (ch *channel) markRequeued(list []channelSettlement) {
 	first := map[*deliverySource]settlementKind{}
 	count := map[*deliverySource]int{}
 	for _, s := range list {
@@ -144,7 +144,7 @@ func (c *connection) groupTxPublishes(published []*incomingMessage) (parts []*tx
 // flow-control credit.
 func (s settlement) isQueueAck() bool { return s.kind == acked && s.receipt != domain.Receipt{} }
 
-func (c *connection) ackRequestsOf(list []txSettlement) (acks []commands.SettleRequest) {
+func (c *connection) ackRequestsOf(list []channelSettlement) (acks []commands.SettleRequest) {
 	by := map[*deliverySource][]settlement{}
 	for _, s := range list {
 		if s.isQueueAck() {
