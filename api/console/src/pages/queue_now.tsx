@@ -49,7 +49,7 @@ export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
             >
               {policy?.paused
                 ? 'The queue delivers messages again, at all brokers.'
-                : 'The queue takes messages and delivers none, at all brokers, until somebody resumes it. Consumers stay connected, and can settle what they have. Messages still expire.'}
+                : 'The queue takes messages and delivers none, at all brokers, until somebody resumes it. Running handlers finish. Workers give back what they have only prefetched, except over AMQP. Messages still expire.'}
             </Pause>
             <ReturnAll of={channel} over={!holdsFailures} />
             <RetryNow of={channel} />
