@@ -353,6 +353,28 @@ func TestFlowProofOfAnErasedArchive_Long(t *testing.T) {
 	require.Regexp(t, effect+` +orders .* caused by `+a.eve+` \(as an erasure has left it`, a.verify(0, proof.Out, "--proof", "-"))
 }
 
+func TestRepublishFromAnArchiveKeepsDueTimes_Long(t *testing.T) {
+	t.Parallel()
+	a := newAudited(t, "")
+	a.Leat("channel", "declare", "reminders")
+	a.Leat("channel", "declare", "restored")
+	a.Leat("channel", "declare", "undelayed", "--kind", "stream")
+	ids := clitest.Decode[api.PublishResult](t, a.Publishf("reminders", `{"payload":1,"routingKey":"a","ttl":"1h"},
+		{"payload":1,"routingKey":"b","delay":"5h","ttl":"7h"},{"payload":1,"routingKey":"c","delay":"5h"},{"payload":1,"routingKey":"d"}`)).Messages
+	a.Leat("alter", "reminders", ids[2].MessageID.String(), "--delay", "0s")
+	a.Leat("alter", "reminders", ids[3].MessageID.String(), "--delay", "2h")
+	a.closePartition()
+	dir := filepath.Join(a.dir, "archive")
+	a.Leat("archive", "--to", dir)
+
+	a.Leat("republish", "start", "reminders", "restored", "--archive", dir)
+	require.Equal(t, "a, b 5 7, c, d 2", a.SQL(`
+		select string_agg(concat_ws(' ', routing_key, round(extract(epoch from due_at - now()) / 3600), round(extract(epoch from expires_at - now()) / 3600)),
+			', ' order by routing_key)
+		from leat.queue_messages where channel = 'restored'`))
+	require.Contains(t, a.Leat("republish", "start", "reminders", "undelayed", "--archive", dir), "4 messages")
+}
+
 // checkRepublish checks that a republish from an archive gives a channel the same messages as one from the log.
 func checkRepublish(t *testing.T, a *audited, dir string) {
 	t.Helper()
