@@ -57,10 +57,15 @@ func (b Broker) checkCancel(ctx context.Context, req CancelRequest) (domain.Chan
 
 // cancelAndPublish runs a transaction's cancellations, and then its publishes. If a client retries the request, a
 // cancellation would remove the message that the first attempt stored, and deduplication would drop its replacement. In
-// that case, it rolls back and runs again without that cancellation.
+// that case, it rolls back and runs again without that cancellation. Any other duplicate of a cancelled message is an error.
 func cancelAndPublish(
 	ctx context.Context, tx pgx.Tx, t Transaction, staged []*publish.Staged, cause domain.MessageID,
 ) (result TransactionResult, err error) {
+	if len(t.Cancel) > 0 {
+		for _, s := range staged {
+			s.MarkWithCancel()
+		}
+	}
 	skip := make([]bool, len(t.Cancel))
 	for {
 		attempt := tx
@@ -77,18 +82,52 @@ func cancelAndPublish(
 		}
 		retry := false
 		for i, req := range t.Cancel {
-			if result.Cancel[i].Removed > 0 && (allDuplicates(result.Publish) || hasDuplicateWithKey(t.Publish, result.Publish, req.RoutingKey)) {
+			if result.Cancel[i].Removed > 0 && (allDuplicates(staged, result.Publish) || hasDuplicateWithKey(t.Publish, result.Publish, req.RoutingKey)) {
 				skip[i] = true
 				retry = true
 			}
 		}
-		if !retry {
-			return result, nil
+		if err := checkDuplicates(ctx, attempt, &result, retry); err != nil || !retry {
+			return result, err
 		}
 		if err := attempt.Rollback(ctx); err != nil {
 			return result, stmt.NotExecuted(err)
 		}
 	}
+}
+
+// With $2, a message does not count if its own transaction had a cancellation, which this one may repeat.
+const cancelledOriginalSQL = `-- commands.cancelledOriginal
+select coalesce(min(c.id), 0)
+from leat_core.cancelled_here($1) c (id)
+where not ($2 and exists (select from leat_core.event(c.id) e where e.data ? 'withCancel'))`
+
+// checkDuplicates fails if a transaction has cancelled a message that one of its publishes duplicates.
+func checkDuplicates(ctx context.Context, tx pgx.Tx, result *TransactionResult, mayBeRetry bool) error {
+	var originals []domain.MessageID
+	for _, published := range result.Publish {
+		for _, m := range published.Messages {
+			if m.Duplicate {
+				originals = append(originals, m.MessageID)
+			}
+		}
+	}
+	if originals == nil || !slices.ContainsFunc(result.Cancel, func(r Removal) bool { return r.Removed > 0 }) {
+		return nil
+	}
+	var cancelled domain.MessageID
+	if err := stmt.QueryRow(ctx, tx, cancelledOriginalSQL, []any{originals, mayBeRetry}, &cancelled); err != nil {
+		return stmt.NotExecuted(err)
+	}
+	for i, published := range result.Publish {
+		if n := slices.IndexFunc(published.Messages, func(m Published) bool { return m.MessageID == cancelled }); n >= 0 {
+			return withFieldPrefix("publish", i, &domain.Error{
+				Code: domain.DedupConflict, Index: n, Field: "dedupId",
+				Message: "was used for message " + cancelled.String() + ", which this transaction would cancel: give the new message another one",
+			})
+		}
+	}
+	return nil
 }
 
 // hasDuplicateWithKey reports whether a message with a key is the duplicate of one that an earlier transaction has stored.

@@ -151,6 +151,47 @@ func TestRetriedReplacementKeepsItsMessage(t *testing.T) {
 	b.verify()
 }
 
+// A cancelled message keeps its dedup ID. So a transaction that cancels it and publishes it again would leave neither.
+func TestDuplicateOfACancelledMessage(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.exchange("x", spec.Fanout)
+	for _, queue := range []string{spec.Standard, spec.FIFO} {
+		b.declare(queue, queue, commands.PolicyPatch{})
+		m := commands.Message{RoutingKey: "k", Payload: []byte("1"), DedupID: "d"}
+		b.publish(queue, m)
+		_, err := b.Transact(ctx, replacement(queue, m))
+		require.Equal(t, domain.DedupConflict, refusal(t, err).Code)
+		require.Equal(t, "publish[0].dedupId", refusal(t, err).Field)
+
+		link := b.link("x", queue, spec.Match{})
+		b.execute(`select leat.publish('x', '1', 'copy', dedup_id => $1)`, queue)
+		b.execute(`select leat.delete_link($1)`, link.ID)
+		for _, sql := range []string{
+			`select leat.cancel('@', 'k'); select leat.publish('@', '1', 'k', dedup_id => 'd')`,
+			`savepoint s; select leat.cancel('@', 'k'); release s; select leat.publish_batch('@', array['0', '1'], '{k,k}', dedup_ids => '{c,d}')`,
+			`select leat.cancel('@', 'copy'); select leat.publish('x', '1', 'copy', dedup_id => '@')`,
+			`select leat.publish('@', '1', 'new', dedup_id => 'n' || i) from generate_series(1, 9) i;
+			 select leat.cancel('@', 'new'); select leat.publish('@', '1', 'new', dedup_id => 'n5')`,
+		} {
+			tx := begin(t, b.pool, `select`)
+			_, err := tx.Exec(ctx, strings.ReplaceAll(sql, "@", queue))
+			require.ErrorContains(t, err, "which this transaction has cancelled", sql)
+			require.NoError(t, tx.Rollback(ctx))
+		}
+		require.Equal(t, "ready:2", b.states(queue))
+
+		// What another transaction has cancelled meanwhile stays a duplicate.
+		tx := begin(t, b.pool, `select leat.cancel('`+queue+`', 'none'), pg_current_xact_id()`)
+		require.Equal(t, 1, b.cancelKey(queue, "k"))
+		_, err = tx.Exec(ctx, `select leat.publish($1, '1', 'k', dedup_id => 'd')`, queue)
+		require.NoError(t, err)
+		require.NoError(t, tx.Commit(ctx))
+		require.Equal(t, "ready:1", b.states(queue))
+	}
+	b.verify()
+}
+
 // fill publishes batches of 1,000 messages with the keys BATCH-1 to BATCH-1000, and brings the key index up to date.
 func (b broker) fill(channel string, from, to int) {
 	b.t.Helper()

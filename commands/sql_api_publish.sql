@@ -128,6 +128,14 @@ begin
         raise exception 'The queue % is full.', w.notes[array_position(w.statuses, 'queue_full')] using errcode = 'LE092';
     elsif 'duplicate' < any (w.statuses) then
         raise exception 'The messages were not stored: %.', w.statuses using errcode = 'lock_not_available';
+    elsif current_setting('leat.cancelled', true) <> '' and 'duplicate' = any (w.statuses) then
+        select min(array_position(w.ids, c.id)) - 1 into conflict
+        from leat_core.cancelled_here(array(select m.id from unnest(w.ids, w.statuses) m (id, status) where m.status = 'duplicate')) c (id);
+        if conflict is not null then
+            raise exception '%dedupId was used for message %, which this transaction has cancelled: give the new message another one',
+                case when cardinality(w.ids) > 1 then format('message %s: ', conflict) else '' end, w.ids[conflict + 1]
+                using errcode = 'LE006', column = 'dedupId', constraint = conflict;
+        end if;
     end if;
     select string_agg(distinct coalesce(d.name, channel), ', ') into open_circuit_queues
     from (

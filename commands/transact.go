@@ -40,7 +40,8 @@ type TransactionResult struct {
 //
 // The inputs of a transaction, its receipts and offsets, can be consumed only once. So they identify it: if all of
 // them were consumed before, the transaction is a duplicate and publishes nothing. A transaction without acks and
-// commits is idempotent if its messages have a DedupID. The key of a duplicate message is not cancelled.
+// commits is idempotent if its messages have a DedupID. A retry does not cancel the key of a duplicate message. Any other
+// transaction that would cancel a message and duplicate it fails with dedup_conflict.
 //
 // Concurrent transactions share a commit, but each succeeds or fails on its own. If ctx ends, the outcome is unknown.
 func (b Broker) Transact(ctx context.Context, t Transaction) (result TransactionResult, err error) {
@@ -152,11 +153,14 @@ func (b Broker) tryTransaction(ctx context.Context, t Transaction, staged []*pub
 	return result, nil
 }
 
-// allDuplicates reports whether there are messages, and all of them were stored before.
-func allDuplicates(results []PublishResult) (repeated bool) {
-	for _, result := range results {
+// allDuplicates reports whether there are messages, and all of them were stored before. Unroutable ones do not count,
+// because they keep no dedup ID.
+func allDuplicates(staged []*publish.Staged, results []PublishResult) (repeated bool) {
+	for i, result := range results {
 		for _, m := range result.Messages {
-			if repeated = m.Duplicate; !repeated {
+			if m.Duplicate {
+				repeated = true
+			} else if !staged[i].IsUnroutable(&m) {
 				return false
 			}
 		}
@@ -181,7 +185,7 @@ func writePublishes(ctx context.Context, tx pgx.Tx, requests []PublishRequest, s
 		}
 		results[i] = result
 	}
-	if allDuplicates(results) {
+	if allDuplicates(staged, results) {
 		return results, nil
 	}
 	return results, conflict

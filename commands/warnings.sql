@@ -37,9 +37,3 @@ language sql stable set search_path = '' set enable_seqscan = off as $$
         from leat.streams s
         where s.channel_id = channel.id and s.first_offset > 0 and not channel.versioned), '')
 $$;
-
--- Reports whether a message expires before it is due. Message.warning in package publish has the same rule.
-create function leat_core.expires_undelivered(deliver_at timestamptz, expires_at timestamptz) returns boolean
-language sql immutable as $$
-    select (expires_at <= deliver_at) is true
-$$;

@@ -15,6 +15,7 @@ declare
     held    bigint := 0;
 begin
     perform leat_core.need_read_committed('leat.cancel');
+    perform leat_core.note_cancellation(queue);
     -- The transaction may publish next, which in a queue with a limit needs the queue-wide lock. Take that lock now,
     -- because it must precede row locks.
     perform leat_core.take_append_locks(array(

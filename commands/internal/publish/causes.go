@@ -33,7 +33,7 @@ func (c *publishColumns) addCauses(n, i int, ids []domain.MessageID) {
 	setCell(&c.causes, n, i, ids)
 	c.latestCause = max(c.latestCause, ids[len(ids)-1])
 	data := domain.AppendCauses(append(make([]byte, 0, 64), `{"causedBy":[`...), ids)
-	setCell(&c.causesJSON, n, i, stmt.Text(string(append(data, "]}"...))))
+	setCell(&c.eventData, n, i, stmt.Text(string(append(data, "]}"...))))
 }
 
 // moveForeignCauses moves the causes that belong to another log into a header, so that they are never looked up. named is

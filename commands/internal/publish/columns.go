@@ -3,6 +3,7 @@ package publish
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
@@ -30,7 +31,7 @@ type publishColumns struct {
 	expectedVersions      pgtype.FlatArray[pgtype.Int8]
 	expectedKeyVersions   pgtype.FlatArray[pgtype.Text]
 	expectedBases         pgtype.FlatArray[pgtype.Text]
-	causesJSON            pgtype.FlatArray[pgtype.Text] // each message's CausedBy IDs, as JSON data for its event
+	eventData             pgtype.FlatArray[pgtype.Text] // further data for each message's event, such as its causes
 	causes                [][]domain.MessageID
 	latestCause           domain.MessageID
 }
@@ -70,6 +71,9 @@ func newPublishColumns(jobs []*publishJob) *publishColumns {
 				c.addCauses(n, len(c.keys), causes)
 			} else if p.defaultCause != 0 {
 				c.addCauses(n, len(c.keys), []domain.MessageID{p.defaultCause})
+			}
+			if p.withCancel && p.messages[i].DedupID != "" {
+				c.addEventData(n, len(c.keys), `"withCancel":true`)
 			}
 			c.add(n, request, p.actor, &p.messages[i])
 		}
@@ -139,6 +143,15 @@ func (c *publishColumns) add(n int, request int32, actor string, m *Message) {
 	}
 }
 
+// addEventData adds a member to the JSON data of message i in a batch of n messages.
+func (c *publishColumns) addEventData(n, i int, member string) {
+	start := "{"
+	if earlier := getCell(c.eventData, i); earlier.Valid {
+		start = strings.TrimSuffix(earlier.String, "}") + ","
+	}
+	setCell(&c.eventData, n, i, stmt.Text(start+member+"}"))
+}
+
 // setCell stores element i of a column, and allocates the column on first use. The other elements are null or 0.
 func setCell[S ~[]T, T any](column *S, n, i int, value T) {
 	if *column == nil {
@@ -176,6 +189,6 @@ func (c *publishColumns) args(way lockWaitMode) []any {
 		int32(c.channel), way.waitForever, c.keys, c.payloads, c.actors, c.headers, c.contentTypes, c.priorities, c.dueTimes, c.expiryTimes, c.dedupIDs,
 		c.delays, c.ttls, c.requestNumbers, way.streamLockTimeout.Milliseconds(), version, msgIndexes, targets, keys, c.expectedVersions, c.expectedKeyVersions, c.amqp, c.refusePerQueue,
 		pgtype.Int4{Int32: int32(c.singleTarget), Valid: c.singleTarget != 0},
-		c.causesJSON, int64(c.latestCause), c.expectedBases,
+		c.eventData, int64(c.latestCause), c.expectedBases,
 	}
 }

@@ -112,7 +112,7 @@ func sharedStatement(writes []*batchWrite, way lockWaitMode) stmt.Statement {
 		Args: []any{
 			isSerial(jobs[0].channel), way.streamLockTimeout.Milliseconds(), int64(all.latestCause),
 			channels, starts, oversized, separately, claimedUpTo, consumers, leases,
-			all.requestNumbers, all.keys, all.payloads, all.actors, all.headers, all.contentTypes, all.dedupIDs, all.causesJSON,
+			all.requestNumbers, all.keys, all.payloads, all.actors, all.headers, all.contentTypes, all.dedupIDs, all.eventData,
 			all.expectedVersions, all.expectedKeyVersions, all.expectedBases,
 		},
 		Read: func(rows pgx.Rows) error { return readSharedResults(rows, writes) },

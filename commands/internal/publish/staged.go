@@ -38,6 +38,15 @@ func (s *Staged) Size() (messages, bytes int) {
 // Detach replaces the caller's messages with copies, for a group that may outlast the call.
 func (s *Staged) Detach() { s.submission.detach() }
 
+// MarkWithCancel makes the events of messages with a dedup ID record that their transaction cancels. That tells a retry of
+// the transaction from one that cancels a message of somebody else, and then duplicates it.
+func (s *Staged) MarkWithCancel() { s.submission.withCancel = true }
+
+// IsUnroutable reports whether no queue or stream has got a message of this publish.
+func (s *Staged) IsUnroutable(m *Published) bool {
+	return s.submission.channel.Exchange && len(m.RoutedTo) == 0
+}
+
 // Refused reports whether the publish has failed in a Group.
 func (s *Staged) Refused() bool { return s.refused }
 

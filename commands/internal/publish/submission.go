@@ -22,6 +22,7 @@ type submission struct {
 	detached         bool // messages shares no memory with the caller
 	allowPartial     bool
 	viaAMQP          bool
+	withCancel       bool             // its transaction also cancels messages
 	defaultCause     domain.MessageID // default cause for messages without CausedBy; 0: none
 	expectedVersions string           // ExpectedVersions as JSON
 	outcomes         []Published
