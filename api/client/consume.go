@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -36,8 +37,8 @@ type ConsumeConfig struct {
 	// Lease is the lease time of each message. The client extends the lease while the
 	// message waits or is processed. Default: the lease time of the queue.
 	Lease time.Duration
-	// RoutingKeys restricts the consumer to messages with these keys. Default: all
-	// messages.
+	// RoutingKeys restricts the consumer to messages with these keys. An empty slice that is not nil is an error.
+	// Default: all messages.
 	RoutingKeys []string
 	// Exclusive keeps all other consumers away from the queue. While the queue has another one, the
 	// client tries again, unless FailFast is set.
@@ -151,6 +152,9 @@ func (c *Client) ConsumeBatches(ctx context.Context, queue string, config Consum
 	if config.FullRetryBatches && config.IsolateRetries {
 		return errors.New("set either FullRetryBatches or IsolateRetries, not both")
 	}
+	if err := checkRoutingKeys(config.RoutingKeys); err != nil {
+		return err
+	}
 	config = config.withDefaults()
 	k := newConsumer(queue, config, handle)
 	working, cancel := context.WithCancelCause(WithCauses(context.WithoutCancel(ctx)))
@@ -178,6 +182,14 @@ func (c *Client) ConsumeBatches(ctx context.Context, queue string, config Consum
 	workers.Wait()
 	k.logUnsettled()
 	return err
+}
+
+// checkRoutingKeys refuses an empty list, which a query string cannot tell from none.
+func checkRoutingKeys(keys []string) error {
+	if keys != nil && len(keys) == 0 {
+		return api.NewProblem(domain.InvalidField, "routingKeys must not be empty: leave it nil to take messages with any key")
+	}
+	return nil
 }
 
 func (k *consumer) connectRequest() request {

@@ -199,6 +199,9 @@ func (c *Client) Poll(ctx context.Context, queue string, r api.PollRequest) ([]a
 // If the poll fails after the acks, the result has Acked in spite of the error. After any other error, send the
 // receipts again.
 func (c *Client) AckAndPoll(ctx context.Context, queue string, r api.PollRequest) (api.PollResult, error) {
+	if err := checkRoutingKeys(r.RoutingKeys); err != nil {
+		return api.PollResult{}, err
+	}
 	result, err := call[api.PollResult](ctx, c, queueActionRequest(queue, "poll", r))
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		result.Acked = p.Acked

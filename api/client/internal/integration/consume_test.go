@@ -63,6 +63,15 @@ func TestConsume(t *testing.T) {
 	require.LessOrEqual(t, most.Load(), int64(8))
 }
 
+func TestEmptyListOfKeysIsRefused(t *testing.T) {
+	t.Parallel()
+	_, server := newFakeQueue(t, "standard", time.Minute)
+	c := connect(t, server.URL)
+	require.ErrorContains(t, c.Consume(t.Context(), "q", client.ConsumeConfig{RoutingKeys: []string{}}, nil), "routingKeys must not be empty")
+	_, err := c.Poll(t.Context(), "q", api.PollRequest{RoutingKeys: []string{}})
+	require.ErrorContains(t, err, "routingKeys must not be empty")
+}
+
 // The result of a handler decides what happens to its message.
 func TestConsumeOutcomes(t *testing.T) {
 	t.Parallel()

@@ -79,6 +79,11 @@ def test_python_values_become_keys(broker: Broker, name: str) -> None:
     assert stored == {"days": [{"2030-01-02": {str(ID): "1", "s": 2, "3": str(ID)}}]}
 
 
+def test_a_consumer_for_no_keys_is_refused(broker: Broker, name: str) -> None:
+    with leat.Client(broker.url) as client, pytest.raises(ValueError, match="keys must not be empty"):
+        client.consume(name, print, keys=[])
+
+
 def test_durations_mean_what_they_mean_to_the_broker(broker: Broker, name: str) -> None:
     with leat.Client(broker.url) as client:
         client.declare(name)

@@ -36,7 +36,7 @@ export interface ConsumeOptions {
   prefetch?: number
   /** Such as 30s. The client extends it while a message is handled. Default: the lease of the queue. */
   lease?: string
-  /** Only messages with these routing keys. */
+  /** Only messages with these routing keys. An empty list is an error. Default: any key. */
   keys?: string[]
   /** Keeps all other consumers away. */
   exclusive?: boolean
@@ -125,6 +125,9 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     super(client, '/v1/queues/{name}/consume', queue, 'consuming')
     atLeastOne('concurrency', options.concurrency ?? 1)
     atLeastOne('maxBatch', maxBatch)
+    if (options.keys?.length === 0) {
+      throw new RangeError('keys must not be empty: leave it out to consume messages with any key.')
+    }
     this.decode = decoding(options.decode)
     this.retries = new RetryBatches(maxBatch, options, (text) => client.warn(`${queue}: ${text}`))
   }

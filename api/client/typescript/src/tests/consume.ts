@@ -14,6 +14,10 @@ async function counts(queue: string) {
 
 const none = { ready: 0, inFlight: 0, dead: 0, delayed: 0 }
 
+test('a consumer for no keys is refused', async () => {
+  await assert.rejects(async () => quiet().consume('any', () => {}, { keys: [] }), /keys must not be empty/)
+})
+
 test('a message comes as it was published', async () => {
   const leat = quiet(broker.url, { name: 'shop' })
   await leat.declare('a/b ü')
