@@ -22,7 +22,12 @@ ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.sta
 
 
 def run(*command: str, stdin: bytes = b"", status: int = 0, **variables: str) -> subprocess.CompletedProcess[bytes]:
-    done = subprocess.run(command, input=stdin, capture_output=True, cwd=SHARED, env=ENVIRONMENT | variables, timeout=TIMEOUT, check=False)
+    # The output is a file, because Wine cannot tell consume and tail what the reader of a Unix pipe has taken.
+    with tempfile.TemporaryFile() as output:
+        environment = ENVIRONMENT | variables
+        done = subprocess.run(command, input=stdin, stdout=output, stderr=subprocess.PIPE, cwd=SHARED, env=environment, timeout=TIMEOUT, check=False)
+        output.seek(0)
+        done.stdout = output.read()
     assert done.returncode == status, f"{command} exited with {done.returncode}: {done.stderr.decode(errors='replace')}"
     return done
 

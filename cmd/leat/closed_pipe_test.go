@@ -35,6 +35,41 @@ func requireSilentExit(t *testing.T, cmd *exec.Cmd) {
 	require.Empty(t, cmd.Stderr.(*strings.Builder).String())
 }
 
+// A reader takes one line with a large read, as head does, and the next line waits in the pipe. Only the first message is settled,
+// whether the reader then leaves or leat is stopped.
+func TestPipeSettlesWhatWasTaken(t *testing.T) {
+	t.Parallel()
+	_, database := dbtest.BorrowURL(t)
+	broker := clitest.Serve(t, "--database-url", database)
+	broker.Leat("channel", "declare", "orders", "--mode", "fifo", "--max-deliveries", "1")
+	broker.Leat("channel", "declare", "prices", "--kind", "stream")
+	for channel, command := range map[string]string{"orders": "consume", "prices": "tail --point p --from earliest"} {
+		broker.Exits(exitOK, "1\n2\n3\n4\n", "publish", channel, "--lines", "--key", "k")
+		args := append(strings.Fields(command), channel, "--field", "payload")
+		for _, want := range []string{"1\n", "2\n"} {
+			reader, pipe, err := os.Pipe()
+			require.NoError(t, err)
+			running := startPiped(t, pipe, nil, broker.Args(args...))
+			require.NoError(t, pipe.Close())
+			taken := make([]byte, 8192)
+			n, err := reader.Read(taken)
+			require.NoError(t, err)
+			require.Equal(t, want, string(taken[:n]), command)
+			_, err = reader.Read(taken[:1])
+			require.NoError(t, err)
+			if want == "2\n" {
+				require.NoError(t, running.Process.Signal(syscall.SIGTERM))
+				require.EqualError(t, running.Wait(), "exit status 130")
+			}
+			require.NoError(t, reader.Close())
+			if want == "1\n" {
+				requireSilentExit(t, running)
+			}
+		}
+		require.Equal(t, "3\n4\n", broker.Leat(append(args, "-n", "2")...), command)
+	}
+}
+
 func TestClosedPipe_Long(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.BorrowURL(t)
@@ -43,7 +78,7 @@ func TestClosedPipe_Long(t *testing.T) {
 	require.NoError(t, err)
 	defer pipe.Close()
 
-	// tail commits the batch that it has written, but not the one during which the pipe is closed.
+	// tail commits the message that the reader has taken, but not the one during which the pipe is closed.
 	broker.Leat("channel", "declare", "prices", "--kind", "stream")
 	broker.Leat("publish", "prices", "1")
 	tailing := startPiped(t, pipe, nil, broker.Args("tail", "prices", "--point", "p", "--from", "earliest"))

@@ -18,6 +18,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/cmd/leat/internal/pipe"
 	"leat/eventstore/spec"
 	"leat/eventstore/supervise"
 )
@@ -47,9 +48,9 @@ func consumeCommand(c *cli) *cobra.Command {
 			"What the command sends with leat publish or leat transact, to the same URL and with the same credentials,\n" +
 			"gets the message as its cause.\n" +
 			"If the connection is lost, leat says so on stderr and connects again.\n\n" +
-			"A pipe can lose messages: they are acked once they are printed, even if its reader, such as head, never\n" +
-			"uses them. Use --count to take only some messages, or --exec to ack each one after it was processed.\n" +
-			"If that command fails once the pipe is closed, leat releases the message, and exits with 141.",
+			"If the output is a pipe, a message is acked once the reader has taken its line. When the reader closes the\n" +
+			"pipe, leat releases the other messages, and exits with 141. With --exec, it does so at the first command\n" +
+			"that fails after that.",
 	}
 	var f consumeFlags
 	flags := cmd.Flags()
@@ -112,6 +113,7 @@ type consumer struct {
 	*call
 	consumeFlags
 	stop              context.CancelFunc
+	pipe              *pipe.Writer // nil unless printed messages are acked, and go to a pipe
 	fifo              atomic.Bool
 	blockedByHeldKeys atomic.Bool // with --no-ack, held messages block their FIFO keys before --count is reached
 
@@ -141,6 +143,16 @@ func consume(c *call, f consumeFlags) error {
 		f.Grace = time.Nanosecond // no shutdown grace period: --no-ack handlers have no work to finish
 	case f.execCommand != "":
 		handle = e.runExecCommand
+	default:
+		var err error
+		if e.pipe, err = c.outputPipe(); err != nil {
+			return err
+		}
+		if e.pipe != nil {
+			defer e.pipe.Close()
+			handle = e.printToPipe
+			f.Grace = pipeGrace
+		}
 	}
 	err := c.broker.Consume(ctx, c.args[0], f.ConsumeConfig, func(handling context.Context, d api.Delivery) error {
 		if !e.tryStartMessage() {
@@ -153,7 +165,9 @@ func consume(c *call, f consumeFlags) error {
 			<-ctx.Done()
 			return client.ErrRelease
 		}
-		if !f.noAck { // printWithoutAck has counted its message already
+		if errors.Is(err, errNotTaken) {
+			e.abandonMessage()
+		} else if !f.noAck { // printWithoutAck has counted its message already
 			e.finishMessage()
 		}
 		return err
@@ -177,6 +191,13 @@ func (e *consumer) tryStartMessage() bool {
 	defer e.mu.Unlock()
 	e.startedCount++
 	return e.maxMessages == 0 || e.startedCount <= e.maxMessages
+}
+
+// abandonMessage lets another message take this one's place in the count.
+func (e *consumer) abandonMessage() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.startedCount--
 }
 
 func (e *consumer) finishMessage() {
@@ -212,6 +233,25 @@ func (e *consumer) print(_ context.Context, d api.Delivery) error {
 		return &printFailedError{fmt.Errorf("write message: %w", err)}
 	}
 	return nil
+}
+
+// errNotTaken releases a message whose line was still unread when the command was interrupted, or the lease was lost.
+var errNotTaken = fmt.Errorf("the reader has not taken the message: %w", client.ErrRelease)
+
+// printToPipe is like print, but returns only when the reader has taken the line.
+func (e *consumer) printToPipe(ctx context.Context, d api.Delivery) error {
+	text, err := e.deliveryLine(d)
+	if err != nil {
+		return err
+	}
+	switch err := e.pipe.Write(ctx, text); {
+	case errors.Is(err, context.Canceled):
+		return errNotTaken
+	case err != nil:
+		return &printFailedError{fmt.Errorf("write message: %w", err)}
+	default:
+		return nil
+	}
 }
 
 func (p printer) deliveryLine(d api.Delivery) ([]byte, error) {

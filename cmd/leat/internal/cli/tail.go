@@ -26,9 +26,8 @@ func tailCommand(c *cli) *cobra.Command {
 			"connects again.\n\n" +
 			"Members of a group share a stream. Start all of them with the same --point, and the first one also with\n" +
 			"--partitions.\n\n" +
-			"A pipe can lose messages: they are committed once they are printed, even if its reader, such as head, never\n" +
-			"uses them. Use --count to take only some messages. To run a command for each message, link the stream\n" +
-			"to a queue, and use leat consume --exec.",
+			"If the output is a pipe, a message is committed once the reader has taken its line. To run a command for\n" +
+			"each message, link the stream to a queue, and use leat consume --exec.",
 	}
 	var config client.SubscribeConfig
 	flags := cmd.Flags()
@@ -100,8 +99,32 @@ func tail(c *call, config client.SubscribeConfig, count int) error {
 			}
 		}
 	}
+	return printStream(c, config, count)
+}
+
+func printStream(c *call, config client.SubscribeConfig, count int) error {
+	config.MaxBatch = 500
+	if count > 0 {
+		config.MaxBatch = 1 // with larger batches, the command could print and commit too many messages
+	}
+	write := func(_ context.Context, text []byte) error {
+		_, err := c.out.Write(text)
+		return err
+	}
+	if config.Point != "" && !config.NoCommit {
+		to, err := c.outputPipe()
+		if err != nil {
+			return err
+		}
+		if to != nil {
+			defer to.Close()
+			write = to.Write
+			config.MaxBatch = 1
+			config.Grace = pipeGrace
+		}
+	}
 	printed := 0
-	handle := func(_ context.Context, batch []client.Message) error {
+	handle := func(ctx context.Context, batch []client.Message) error {
 		var text []byte
 		for i := range batch {
 			var err error
@@ -109,17 +132,13 @@ func tail(c *call, config client.SubscribeConfig, count int) error {
 				return err
 			}
 		}
-		if _, err := c.out.Write(text); err != nil {
+		if err := write(ctx, text); err != nil {
 			return &printFailedError{fmt.Errorf("write messages: %w", err)}
 		}
 		if printed += len(batch); count > 0 && printed >= count {
 			return client.ErrStop
 		}
 		return nil
-	}
-	config.MaxBatch = 500
-	if count > 0 {
-		config.MaxBatch = 1 // with larger batches, the command could print and commit too many messages
 	}
 	err := c.broker.SubscribeBatches(c.ctx(), c.args[0], config, handle)
 	return followExitError(c.ctx(), err, count > 0 && printed >= count)
