@@ -45,8 +45,8 @@ type VHostPolicy = spec.VHostPolicy
 //
 // Fields:
 //
-//	Pattern        string   // regular expression for the names that AMQP clients give their queues
-//	ExpectedAlerts []string // alerts that are normal for these queues, besides their own expectedAlerts
+//	Pattern        string   // regular expression for the names that AMQP clients give their queues and exchanges; the default exchange is amq.default
+//	ExpectedAlerts []string // alerts that are normal for these, besides their own expectedAlerts
 //	ExpectedWait   Duration // how long messages may wait, unless the queue has its own expectedWait; the longest of all matches applies
 type VHostExpectation = spec.VHostExpectation
 

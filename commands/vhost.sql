@@ -85,3 +85,14 @@ begin
     end loop;
 end
 $$;
+
+-- Reports whether a virtual host is /, is declared, or has a queue or an exchange. The last test reads the names of the live
+-- channels, so it comes only if the others fail.
+create function leat_core.vhost_exists(vhost text) returns boolean
+language sql stable set search_path = '' set enable_seqscan = off as $$
+    select vhost = '/'
+        or exists (select from leat.vhosts v where v.name = vhost)
+        or exists (
+            select from leat.channels c
+            where c.deleted_at is null and starts_with(c.name, vhost || '.') and coalesce(c.amqp ->> 'vhost', vhost) = vhost)
+$$;

@@ -189,30 +189,6 @@ func (q *Queries) RecentDeaths(ctx context.Context, queues []string) ([]Death, e
 	return list, stmt.Wrap(err, "read the recent dead letters of queues")
 }
 
-// An exchange has no events with message_ids but those of routing, and rarely of an erasure. Closed partitions are not searched, so the
-// minutes that they cover do not count.
-const unroutedSQL = `-- queries.Unrouted
-with period as materialized (
-    select greatest(statement_timestamp() - $1::interval,
-        (select e.at from leat_core.active_events() e where leat_core.active_from() > 1 order by e.position limit 1)) as start
-)
-select c.name,
-       case when m.published is null or p.start <= (select e.at ` + fromNewestBatchesSQL + ` limit 1) then 0 else m.published end
-from period p
-cross join leat.channels c
-cross join lateral (
-    select sum(m.published)::bigint as published
-    from leat.channel_minutes m
-    where m.generation = ` + liveStatisticsSQL + ` and m.channel_id = c.id and m.minute > p.start
-) m
-where c.kind = 'exchange' and c.deleted_at is null`
-
-// Unrouted returns, by exchange, how many messages were published to it within the time recent, or 0 if it has routed any in that time.
-func (q *Queries) Unrouted(ctx context.Context, recent time.Duration) (map[string]int64, error) {
-	found, err := valuesByChannel[int64](ctx, q, unroutedSQL, recent)
-	return found, stmt.Wrap(err, "look for exchanges that route nothing")
-}
-
 // valuesByChannel runs a query whose rows have a channel's name and a value.
 func valuesByChannel[T any](ctx context.Context, q *Queries, sql string, args ...any) (map[string]T, error) {
 	type row struct {

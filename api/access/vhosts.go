@@ -1,6 +1,7 @@
 package access
 
 import (
+	"context"
 	"maps"
 	"slices"
 
@@ -20,6 +21,21 @@ func compileVHosts(list []queries.VHost) map[string]rabbitmq.VHost {
 
 // VHost returns a virtual host as of the last refresh.
 func (g *Guard) VHost(name string) rabbitmq.VHost { return g.snapshot.Load().vhosts[name] }
+
+// OmitsVHost reports whether, as of the last refresh, a virtual host other than / is declared, and this one is not.
+func (g *Guard) OmitsVHost(name string) bool {
+	vhosts := g.snapshot.Load().vhosts
+	if _, declared := vhosts[name]; declared {
+		return false
+	}
+	_, root := vhosts["/"]
+	return len(vhosts) > 1 || len(vhosts) == 1 && !root
+}
+
+// StaysExcluded is like Excluded, but refreshes before it says so, because another broker may just have granted a permission.
+func (g *Guard) StaysExcluded(ctx context.Context, id Identity, vhost string) bool {
+	return g.Excluded(id, vhost) && (g.refreshThrottled(ctx) != nil || g.Excluded(id, vhost))
+}
 
 // Home returns the virtual host whose permissions apply to a channel that has no recorded virtual host.
 func (g *Guard) Home(channel string) string {

@@ -78,7 +78,7 @@ func (c *connection) handshake() error {
 		return err
 	}
 	c.vhost = cmp.Or(open.VirtualHost, "/")
-	if err := c.checkVHostAccess(); err != nil {
+	if err := c.enterVHost(); err != nil {
 		return err
 	}
 	_ = c.conn.SetDeadline(time.Time{})

@@ -29,6 +29,20 @@ func (s *Server) newLocalChannel(ctx context.Context, user access.Identity, acto
 	return localChannel{newChannel(c, 1)}
 }
 
+// requireVHost keeps a request from creating the first queue or exchange of a virtual host that a connection could not enter.
+// An invalid name and a user without access are left to the later checks, which do not tell whether it exists.
+func (d localChannel) requireVHost() error {
+	c := d.connection
+	if !eventstore.IsName(c.vhost) || c.server.Access.Excluded(c.identity, c.vhost) {
+		return nil
+	}
+	accepted, err := c.isVHostAccepted()
+	if err == nil && !accepted {
+		return c.unknownVHostFault(notFound)
+	}
+	return err
+}
+
 // find looks up a queue or an exchange.
 func (d localChannel) find(at rabbitmq.Address) (commands.Declared, error) {
 	c := d.connection
@@ -48,6 +62,9 @@ func (d localChannel) Declare(at rabbitmq.Address, r rabbitmq.Resource) (created
 	arguments, err := argumentsFromJSON(r.Arguments)
 	if err != nil {
 		return false, err
+	}
+	if err := d.requireVHost(); err != nil {
+		return false, toManagementError(err)
 	}
 	at.Name = rabbitmq.StripName(at.Name) // look up the same name that the declaration will use
 	found, err := d.find(at)
@@ -69,6 +86,9 @@ func (d localChannel) Declare(at rabbitmq.Address, r rabbitmq.Resource) (created
 
 // Delete implements management.Topology.
 func (d localChannel) Delete(at rabbitmq.Address, ifUnused, ifEmpty bool) error {
+	if err := d.requireVHost(); err != nil {
+		return toManagementError(err)
+	}
 	at.Name = rabbitmq.StripName(at.Name)
 	if _, err := d.find(at); err != nil { // check existence first, because AMQP's delete succeeds for a missing queue or exchange
 		return toManagementError(err)
@@ -90,6 +110,9 @@ func (d localChannel) Bind(b rabbitmq.Binding) (rabbitmq.Binding, error) {
 	if err != nil {
 		return b, err
 	}
+	if err := d.requireVHost(); err != nil {
+		return b, toManagementError(err)
+	}
 	c := d.connection
 	toExchange := b.DestinationType == spec.Exchange
 	link, err := d.resolveBinding(c.workCtx, b.Source, b.Destination, toExchange, b.RoutingKey, arguments)
@@ -106,6 +129,9 @@ func (d localChannel) Unbind(b rabbitmq.Binding) error {
 	arguments, err := bindingArguments(b)
 	if err != nil {
 		return err
+	}
+	if err := d.requireVHost(); err != nil {
+		return toManagementError(err)
 	}
 	return toManagementError(d.unbind(b.Source, b.Destination, b.DestinationType == spec.Exchange, b.RoutingKey, arguments, true, nil))
 }

@@ -6,13 +6,11 @@ import (
 	"reflect"
 	"strings"
 
-	"leat/api"
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
 	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/commands/rabbitmq"
-	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -64,15 +62,6 @@ func (c *connection) authorizeChange(op rabbitmq.Operation, found commands.Decla
 // authorizeBindingEnd authorizes a binding at its source or destination.
 func (c *connection) authorizeBindingEnd(op rabbitmq.Operation, end commands.Declared) error {
 	return c.authorize(entry.Link.Target(), end.Name, op, rabbitmq.AddressOf(c.vhost, end.Name, end.Kind == spec.Exchange))
-}
-
-// checkVHostAccess checks that the user has access to the virtual host.
-func (c *connection) checkVHostAccess() error {
-	if user := c.currentIdentity(); c.server.Access.Excluded(user, c.vhost) {
-		c.recordDenial(&codec.ConnectionOpen{}, &domain.Error{Code: api.Forbidden})
-		return newFault(notAllowed, "access to vhost '%s' refused for user '%s'", c.vhost, user.User)
-	}
-	return nil
 }
 
 // recordDenial records in the event log that a method has failed, if it did so for lack of a right.

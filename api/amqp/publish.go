@@ -285,6 +285,7 @@ func (c *connection) handleMissingTarget(ctx context.Context, t publishTarget, l
 // sendConfirmsAndReturns returns unroutable messages and sends publisher confirms. One cumulative ack covers a channel's messages in
 // the batch and all earlier ones. It must not cover a rejected message, which some clients would then consider stored.
 func (c *connection) sendConfirmsAndReturns(batch []*incomingMessage) {
+	c.server.defaultExchanges.addBatch(c.vhost, batch)
 	last := map[*channel]*incomingMessage{} // last message to confirm on each channel
 	count := map[*channel]int{}
 	failed := map[*channel]bool{} // channels with a rejected message, which a cumulative ack would wrongly confirm

@@ -37,6 +37,8 @@ type Config struct {
 type Server struct {
 	Config
 
+	defaultExchanges defaultExchangeCounts
+
 	mu              sync.Mutex
 	listener        net.Listener
 	connections     map[*connection]struct{}
@@ -144,6 +146,9 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	}()
 	select {
 	case <-gone:
+		brief, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_ = s.StoreCounts(brief) // the counts of the last second are not worth a failed shutdown
 		return nil
 	case <-ctx.Done():
 		for _, c := range s.listConnections() {

@@ -40,7 +40,7 @@ vhosts:
   store: {permissions: {member: {configure: '.*', write: '.*', read: '.*'}}}
   payroll: {permissions: {classified: {read: '.*'}}, policies: {classified: {pattern: salaries, definition: {max-length: 9}}}}
   classified: {policies: {p: {pattern: '', definition: {max-length: 9}}}}
-channels: {payroll.inbox: {}, orders: {}}`
+channels: {payroll.inbox: {}, shop.inbox: {}, orders: {}}`
 
 // furnish creates one resource of each kind in a virtual host, each containing text. It returns the ids of a message
 // and a link.

@@ -105,7 +105,6 @@ func TestWarningNamesTheRightAlert(t *testing.T) {
 	for file, advice := range map[string]string{
 		`channels: {q: {policy: {expectedAlerts: [LeatNoReaders]}}}`:                               "is LeatNoConsumers",
 		`channels: {x: {kind: exchange, type: fanout, policy: {expectedAlerts: [LeatNoReaders]}}}`: "can raise LeatUnroutable",
-		`vhosts: {/: {expectations: {e: {pattern: x, expectedAlerts: [LeatUnroutable]}}}}`:         "the exchange's own",
 	} {
 		require.Contains(t, fmt.Sprint(s.warnings(file, "")), advice)
 	}

@@ -75,10 +75,9 @@ func progressGauges(of map[string]alerts.Progress) []gauge[queries.Backlog] {
 	}
 }
 
-func exchangeGauges(unrouted map[string]int64) []gauge[queries.ChannelStatus] {
-	return []gauge[queries.ChannelStatus]{
-		{"exchange_unroutable_messages", "Messages of the last 10 minutes, if all of them were unroutable; otherwise 0.", func(c *queries.ChannelStatus) float64 { return float64(unrouted[c.Name]) }},
-	}
+var exchangeGauges = []gauge[queries.Routing]{
+	{"exchange_unroutable_messages", "Messages of the last 10 minutes that reached no queue or stream. amq.default counts AMQP publishes to missing queues.", func(x *queries.Routing) float64 { return float64(x.Unroutable) }},
+	{"exchange_dropped_messages", "Like leat_exchange_unroutable_messages, but 0 if as many were routed, or the last of them would be routed by now.", func(x *queries.Routing) float64 { return float64(x.Unroutable) * boolToFloat(x.Dropping) }},
 }
 
 var streamGauges = []gauge[queries.ChannelStatus]{
@@ -337,10 +336,10 @@ func (s *server) collectChannelGauges(ctx context.Context, r *gaugeSamples, now 
 	name := func(c *queries.ChannelStatus) []string { return []string{c.Name} }
 	collectGauges(r, queueGauges, []string{"queue"}, of(spec.Queue), name)
 	s.collectBacklogGauges(ctx, r, state)
-	if unrouted, err := s.Queries.Unrouted(ctx, alerts.Recent); r.succeededOrLog(err) {
-		state.Unrouted = unrouted
-		collectGauges(r, exchangeGauges(unrouted), []string{"exchange"}, of(spec.Exchange), name)
-	}
+	collectGauges(r, exchangeGauges, []string{"exchange"}, func() (_ []queries.Routing, err error) {
+		state.Exchanges, err = s.Queries.RecentRouting(ctx, alerts.Recent)
+		return state.Exchanges, err
+	}, func(x *queries.Routing) []string { return []string{x.Exchange} })
 	collectGauges(r, streamGauges, []string{"stream"}, of(spec.Stream), name)
 	if err == nil {
 		totals, err := s.Queries.Totals(ctx, "")

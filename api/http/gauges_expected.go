@@ -1,8 +1,6 @@
 package httpapi
 
 import (
-	"maps"
-
 	"github.com/prometheus/client_golang/prometheus"
 
 	"leat/api/internal/alerts"
@@ -11,12 +9,11 @@ import (
 	"leat/queries"
 )
 
-// addExpectations adds the gauges by which the alert rules honor expectedAlerts and expectedWait. The channels are ordered by ID.
+// addExpectations adds the gauges by which the alert rules honor expectedAlerts and expectedWait.
 //
 // What lies beyond the cardinality limit shares one series. An alert is expected there if all findings behind that series are.
 func (r *gaugeSamples) addExpectations(state *alerts.State, channels []queries.ChannelStatus) {
 	others := *state
-	others.Unrouted = maps.Clone(state.Unrouted)
 	labelled := map[string]bool{} // the channels that a series names
 
 	queues := min(len(state.Queues), maxSeriesPerMetric)
@@ -35,13 +32,10 @@ func (r *gaugeSamples) addExpectations(state *alerts.State, channels []queries.C
 	for _, s := range state.Schedules[:schedules] {
 		labelled[state.ExpiredIn(&s)] = true
 	}
-	exchanges := 0
-	for _, c := range channels {
-		if c.Kind == spec.Exchange && exchanges < maxSeriesPerMetric {
-			exchanges++
-			labelled[c.Name] = true
-			delete(others.Unrouted, c.Name)
-		}
+	exchanges := min(len(state.Exchanges), maxSeriesPerMetric)
+	others.Exchanges = state.Exchanges[exchanges:]
+	for _, x := range state.Exchanges[:exchanges] {
+		r.addExpectation(spec.Exchange, x.Exchange, state.Expectations[x.Exchange])
 	}
 
 	for _, c := range channels {

@@ -9,6 +9,7 @@ import (
 	"leat/api"
 	"leat/api/access"
 	"leat/api/internal/alerts"
+	"leat/commands/rabbitmq"
 	"leat/eventstore"
 	"leat/queries"
 )
@@ -110,15 +111,20 @@ func (s *server) visibleState(c *call, all *alerts.State) *alerts.State {
 			all.Progress[queue] = p
 		}
 	}
-	maps.DeleteFunc(all.Unrouted, func(exchange string, _ int64) bool { return !s.hasRight(c, access.OnChannel, exchange) })
+	for i := range all.Exchanges {
+		all.Exchanges[i].Queue = "" // it is another client's routing key
+	}
+	hidden := func(x queries.Routing) bool {
+		return x.Exchange == rabbitmq.UnknownDefaultExchange || !s.hasRight(c, access.OnChannel, x.Exchange)
+	}
 	maps.DeleteFunc(all.ExpiredRuns, func(_, queue string) bool { return !s.hasRight(c, access.OnChannel, queue) })
 	return &alerts.State{
 		Status:       queries.Status{Now: all.Status.Now},
 		Queues:       slices.DeleteFunc(all.Queues, func(b queries.Backlog) bool { return !s.hasRight(c, access.OnChannel, b.Queue) }),
 		Points:       slices.DeleteFunc(all.Points, func(p eventstore.Point) bool { return !s.hasRight(c, access.Consume|access.Read, p.Stream) }),
 		Schedules:    slices.DeleteFunc(all.Schedules, func(d queries.Schedule) bool { return !s.hasRight(c, access.Publish|access.Read, d.Channel) }),
+		Exchanges:    slices.DeleteFunc(all.Exchanges, hidden),
 		Progress:     all.Progress,
-		Unrouted:     all.Unrouted,
 		ExpiredRuns:  all.ExpiredRuns,
 		Expectations: all.Expectations,
 		Projections:  statisticsLag(all.Projections),

@@ -40,6 +40,7 @@ func (b *broker) maintenanceTasks(config Config) []task {
 		{"snapshots", 5 * time.Second, func(ctx context.Context) error { return b.views.Snapshot(ctx, 5*time.Second) }},
 		{"key index", time.Second, b.views.IndexKeys},
 		{"sizes", time.Minute, b.views.MendSizes},
+		{"default exchanges", time.Second, b.amqp.StoreCounts},
 	}
 	if config.Seal > 0 {
 		tasks = append(tasks, task{"seals", min(5*time.Second, config.Seal), func(ctx context.Context) error {

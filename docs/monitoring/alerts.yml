@@ -243,12 +243,12 @@ groups:
 
       - alert: LeatUnroutable
         expr: >
-          (max by (exchange) (leat_exchange_unroutable_messages) > 0)
+          (max by (exchange) (leat_exchange_dropped_messages) > 0)
           unless on (exchange) leat_exchange_alert_expected{alert="LeatUnroutable"}
         for: 5m
         labels: {severity: info}
         annotations:
-          summary: All recent messages of the exchange {{ $labels.exchange }} were unroutable.
+          summary: Most of the recent messages of the exchange {{ $labels.exchange }} were unroutable.
 
       - alert: LeatScheduleExpired
         expr: >

@@ -30,10 +30,10 @@ type VHostPolicy struct {
 	Definition json.RawMessage `json:"definition" doc:"a JSON object, such as {\"max-length\": 1000}"`
 }
 
-// VHostExpectation tells the alerts what is normal for the queues whose names match. It changes no setting of a queue.
+// VHostExpectation tells the alerts what is normal for the queues and exchanges whose names match. It changes none of their settings.
 type VHostExpectation struct {
-	Pattern        string   `json:"pattern" doc:"regular expression for the names that AMQP clients give their queues"`
-	ExpectedAlerts []string `json:"expectedAlerts,omitempty" nullable:"false" doc:"alerts that are normal for these queues, besides their own expectedAlerts"`
+	Pattern        string   `json:"pattern" doc:"regular expression for the names that AMQP clients give their queues and exchanges; the default exchange is amq.default"`
+	ExpectedAlerts []string `json:"expectedAlerts,omitempty" nullable:"false" doc:"alerts that are normal for these, besides their own expectedAlerts"`
 	ExpectedWait   Duration `json:"expectedWait,omitempty" doc:"how long messages may wait, unless the queue has its own expectedWait; the longest of all matches applies"`
 }
 

@@ -36,7 +36,7 @@ func Statements() []string {
 		verifiableGenerationSQL, verifyStatisticsSQL, verifyConsumersSQL, verifyFailuresSQL,
 		publishGroupsSQL, batchEventsSQL, loadMinutesSQL, loadPendingSQL, loadBlockRangeSQL, saveMinutesSQL, savePendingSQL, deleteEmptyBlocksSQL,
 		deleteChannelSQL, inheritMinutesSQL, dropMinutesSQL, dropDepthsSQL, dropPendingSQL, saveDepthsSQL, applyConsumerActivitySQL, dropConsumersSQL, applyFailuresSQL, dropFailuresSQL,
-		saveTotalsSQL, dropTotalsSQL,
+		saveTotalsSQL, dropTotalsSQL, routedInRangeSQL, routedAfterRangeSQL,
 		applyCausesSQL, dropCausesSQL, dropFlowsSQL, verifyCausesSQL,
 		lockFailuresSQL, failureContributionSQL, deleteFailingKeysSQL, otherContributionsSQL, affectedFailingKeysSQL, addFailuresSQL,
 	}

@@ -19,6 +19,7 @@ type publishGroup struct {
 	Start   time.Time // when the messages become deliverable
 	Count   int64
 	IDs     []int64 // ids of messages in a queue; nil for other channels
+	ToRoute []int64 // ids of messages in an exchange; nil for other channels
 	Caused  bool    // at least one of the messages names another message as its cause
 }
 
@@ -27,10 +28,12 @@ select coalesce(g.channel_id, 0),
        g.at,
        greatest(g.at, g.due_at),
        cardinality(g.ids)::bigint,
-       case when (select c.kind from leat.channels c where c.id = g.channel_id) = 'queue' then g.ids end,
+       case when g.kind = 'queue' then g.ids end,
+       case when g.kind = 'exchange' then g.ids end,
        g.caused
 from (
-    select e.channel_id, e.at, e.due_at, array_agg(e.position) as ids, bool_or(e.data ? 'causedBy') is true as caused
+    select (select c.kind from leat.channels c where c.id = e.channel_id) as kind,
+        e.channel_id, e.at, e.due_at, array_agg(e.position) as ids, bool_or(e.data ? 'causedBy') is true as caused
     from leat.events e
     where e.position > $1
       and e.position <= $2

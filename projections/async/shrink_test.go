@@ -25,7 +25,7 @@ var (
 	bounded = strings.Fields(`access archive_erasures archive_restore archiver brokers checkpoints configuration consumer_orders format1_log home key_spans lease_heartbeats
 		links log_begin log_identity log_origin mirrors notifications passwords permissions point_cursors points projections queue_depths queue_floors queue_sizes queue_uses relays
 		route_versions schedules schema_versions sessions settled slow_commits sql_functions stream_heads streams tickets topology_writer unplaced users
-		vhosts views_alive channel_totals statistics_bounds witness erasure_count`)
+		vhosts views_alive channel_totals statistics_bounds witness erasure_count default_exchange_minutes`)
 
 	growing = map[string]string{
 		"lane_checks":        "filled once, by the upgrade from a release up to 1.8.0; the sweeper empties it",

@@ -17,7 +17,7 @@ func (Statistics) Name() string { return "statistics" }
 func (Statistics) Version() int { return 1 }
 
 // Apply reads the events and the rows that they change, computes the new rows in memory,
-// and writes them. This takes three round trips.
+// and writes them. This takes three round trips, and up to two more for exchanges.
 func (Statistics) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 	log, err := r.readEvents(ctx, tx)
 	if err != nil {
@@ -26,7 +26,12 @@ func (Statistics) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 	if len(log.publishes) == 0 && len(log.otherEvents) == 0 {
 		return nil
 	}
+	unroutable, err := r.unroutableMessages(ctx, tx, log.publishes)
+	if err != nil {
+		return err
+	}
 	f := newStatsAccumulator(log.publishes, log.otherEvents)
+	f.countUnroutable(unroutable)
 	if err := f.load(ctx, tx, r.Generation); err != nil {
 		return err
 	}

@@ -37,6 +37,8 @@ const (
 	countRejected       // a part of countDeadLettered
 	countOverflowed     // a part of countPurged
 	countFailedAfterAck // restarts at each ack
+	countUnroutable     // a part of countPublished
+	lastUnroutable      // no count, but the highest ID among those
 	numCounters
 )
 

@@ -99,11 +99,12 @@ const (
 	saveMinutesSQL = `-- async.saveMinutes
 insert into leat.channel_minutes as m (generation, channel_id, minute, published, copied, delivered, acked, retried,
     lease_expired, released, dead_lettered, recovered, expired, purged, discarded, waiting, dead, corrected, redriven, rejected, overflowed,
-    failed_after_ack, first_delivery, ack)
+    failed_after_ack, unroutable, last_unroutable, first_delivery, ack)
 select $1, u.*
 from unnest($2::integer[], $3::timestamptz[], $4::bigint[], $5::bigint[], $6::bigint[], $7::bigint[], $8::bigint[],
     $9::bigint[], $10::bigint[], $11::bigint[], $12::bigint[], $13::bigint[], $14::bigint[], $15::bigint[],
-    $16::bigint[], $17::bigint[], $18::bigint[], $19::bigint[], $20::bigint[], $21::bigint[], $22::bigint[], $23::bytea[], $24::bytea[]) u
+    $16::bigint[], $17::bigint[], $18::bigint[], $19::bigint[], $20::bigint[], $21::bigint[], $22::bigint[], $23::bigint[],
+    $24::bigint[], $25::bytea[], $26::bytea[]) u
 on conflict (generation, channel_id, minute) do update
 set published = m.published + excluded.published,
     copied = m.copied + excluded.copied,
@@ -124,6 +125,8 @@ set published = m.published + excluded.published,
     rejected = m.rejected + excluded.rejected,
     overflowed = m.overflowed + excluded.overflowed,
     failed_after_ack = excluded.failed_after_ack + case when excluded.acked = 0 then m.failed_after_ack else 0 end,
+    unroutable = m.unroutable + excluded.unroutable,
+    last_unroutable = greatest(m.last_unroutable, excluded.last_unroutable),
     first_delivery = excluded.first_delivery,
     ack = excluded.ack`
 	saveDepthsSQL = `-- async.saveDepths

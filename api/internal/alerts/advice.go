@@ -40,6 +40,9 @@ func (s *State) HowToExpect(alert *api.Alert) (when, command string) {
 	if when == "" {
 		return "", ""
 	}
+	if !slices.ContainsFunc(alert.Findings, func(f api.Finding) bool { return f.Labels["vhost"] == "" }) { // default exchanges have no settings
+		return when, `-- in a configuration file, give the virtual host the expectation {pattern: '^amq\.default$', expectedAlerts: [LeatUnroutable]}`
+	}
 	names := slices.Concat(s.Expectations[channel].Alerts, []string{alert.Name})
 	command = literal.ShellCommand("leat channel alter", []string{channel}, "--expected-alerts", strings.Join(names, ","))
 	return when, command + " -- replaces expectedAlerts; these alerts then never fire there"

@@ -28,18 +28,35 @@ func ReadExpectations(ctx context.Context, q *queries.Queries) (map[string]Expec
 	patterns := compilePatterns(vhosts)
 	all := make(map[string]Expectation, len(channels))
 	for _, c := range channels {
-		var matched Expectation
-		for _, p := range patterns[c.VHost] {
-			if p.matches(rabbitmq.AddressOf(c.VHost, c.Channel, false).Name) {
-				matched.Alerts = append(matched.Alerts, p.ExpectedAlerts...)
-				matched.Wait = max(matched.Wait, time.Duration(p.ExpectedWait))
-			}
-		}
-		names := slices.Concat(c.Alerts, matched.Alerts)
+		channel := cmp.Or(c.Channel, rabbitmq.Prefix(c.VHost)+rabbitmq.DefaultExchange)
+		matched := matchPatterns(patterns[c.VHost], rabbitmq.AddressOf(c.VHost, channel, c.Kind == spec.Exchange))
+		other := all[channel] // a channel may have the name of a default exchange
+		names := slices.Concat(c.Alerts, matched.Alerts, other.Alerts)
 		slices.Sort(names)
-		all[c.Channel] = Expectation{Alerts: slices.Compact(names), Wait: cmp.Or(c.Wait, matched.Wait)}
+		all[channel] = Expectation{Alerts: slices.Compact(names), Wait: cmp.Or(c.Wait, matched.Wait, other.Wait)}
 	}
 	return all, nil
+}
+
+// unroutableAlert is the only alert about exchanges.
+const unroutableAlert = "LeatUnroutable"
+
+// matchPatterns combines the patterns that match a name. A queue and an exchange may share that, and each gets only what concerns it.
+func matchPatterns(patterns []pattern, at rabbitmq.Address) (matched Expectation) {
+	for _, p := range patterns {
+		if !p.matches(at.Name) {
+			continue
+		}
+		for _, alert := range p.ExpectedAlerts {
+			if at.Exchange == (alert == unroutableAlert) {
+				matched.Alerts = append(matched.Alerts, alert)
+			}
+		}
+		if !at.Exchange {
+			matched.Wait = max(matched.Wait, time.Duration(p.ExpectedWait))
+		}
+	}
+	return matched
 }
 
 type pattern struct {

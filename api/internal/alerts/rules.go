@@ -232,9 +232,9 @@ var Rules = []Rule{
 	},
 	{
 		Name: "LeatUnroutable", Info: true, For: 5 * time.Minute,
-		Expr:    "max by (exchange) (leat_exchange_unroutable_messages) > 0",
-		Summary: "All recent messages of the exchange {{ $labels.exchange }} were unroutable.",
-		title:   "Exchanges route nothing", doctorCheck: "queues", informational: true, find: unroutingExchanges, channelLabel: "exchange",
+		Expr:    "max by (exchange) (leat_exchange_dropped_messages) > 0",
+		Summary: "Most of the recent messages of the exchange {{ $labels.exchange }} were unroutable.",
+		title:   "Exchanges drop most messages", doctorCheck: "queues", informational: true, find: droppingExchanges, channelLabel: "exchange",
 	},
 	{
 		Name:    "LeatScheduleExpired",

@@ -24,8 +24,8 @@ type State struct {
 	Relays      []queries.Relay
 	Schedules   []queries.Schedule
 	Projections []queries.Projection
+	Exchanges   []queries.Routing
 	Progress    map[string]Progress // by queue
-	Unrouted    map[string]int64    // by exchange: its recent messages, if it has routed none
 	ExpiredRuns map[string]string   // by schedule: the queue in which a run has expired
 
 	Expectations map[string]Expectation // by channel
@@ -59,7 +59,7 @@ func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error)
 	s.Schedules, errs[4] = q.Schedules(ctx)
 	s.Projections, errs[5] = q.Projections(ctx)
 	s.Status, errs[6] = q.Status(ctx)
-	s.Unrouted, errs[7] = q.Unrouted(ctx, Recent)
+	s.Exchanges, errs[7] = q.RecentRouting(ctx, Recent)
 	s.Progress, errs[8] = ReadProgress(ctx, q, s.Queues)
 	s.ExpiredRuns, errs[9] = q.ExpiredRuns(ctx)
 	s.Expectations, errs[10] = ReadExpectations(ctx, q)

@@ -2,8 +2,6 @@ package alerts
 
 import (
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"time"
 
@@ -110,12 +108,26 @@ func droppingQueues(s *State) (found []finding) {
 	return found
 }
 
-func unroutingExchanges(s *State) (found []finding) {
-	for _, exchange := range slices.Sorted(maps.Keys(s.Unrouted)) {
-		if n := s.Unrouted[exchange]; n > 0 {
-			detail := fmt.Sprintf("exchange %s got %s in the last %s, and all were unroutable", exchange, pluralize(n, "message"), formatDuration(Recent))
-			found = append(found, finding{map[string]string{"exchange": exchange}, float64(n), detail, linksCommand(exchange) + " -- add or correct a link"})
+func droppingExchanges(s *State) (found []finding) {
+	for _, x := range s.Exchanges {
+		if !x.Dropping {
+			continue
 		}
+		f := finding{labels: map[string]string{"exchange": x.Exchange}, magnitude: float64(x.Unroutable)}
+		f.detail = fmt.Sprintf("exchange %s got %s in the last %s, and %d reached no queue", x.Exchange, pluralize(x.Published, "message"), formatDuration(Recent), x.Unroutable)
+		if x.VHost == "" {
+			f.fix = linksCommand(x.Exchange) + " -- add or correct a link, or correct the publisher"
+		} else {
+			f.labels["vhost"] = x.VHost
+			f.fix = "-- declare the queue, or correct the routing key or the virtual host of the AMQP publisher"
+		}
+		if x.LastID != 0 {
+			f.fix += fmt.Sprintf("; leat message %d shows the last unroutable message", x.LastID)
+		}
+		if x.Queue != "" {
+			f.detail += fmt.Sprintf("; the last was for the missing queue %q in the virtual host %q", x.Queue, x.VHost)
+		}
+		found = append(found, f)
 	}
 	return found
 }

@@ -161,21 +161,10 @@ func (c *planExecutor) applyVHost(ctx context.Context, action string, change *sp
 		if err := checkExpectations(s.Expectations); err != nil {
 			return err
 		}
-		change.Warning = expectationsWarning(s.Expectations)
 		command = catalog.DeclareVHost(change.Name, s)
 	}
 	_, err := c.Change(ctx, c.actor, command)
 	return err
-}
-
-// expectationsWarning points out the one alert that no pattern can silence. Those about streams apply to stream queues.
-func expectationsWarning(all map[string]spec.VHostExpectation) string {
-	for _, e := range all {
-		if slices.Contains(e.ExpectedAlerts, "LeatUnroutable") {
-			return "Expecting LeatUnroutable has no effect, because patterns match no exchanges. Put it into the exchange's own expectedAlerts."
-		}
-	}
-	return ""
 }
 
 func checkExpectations(all map[string]spec.VHostExpectation) error {

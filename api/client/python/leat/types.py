@@ -3417,11 +3417,11 @@ class UserSpec(TypedDict):
 
 class VHostExpectation(TypedDict):
     expectedAlerts: NotRequired[list[str]]
-    """alerts that are normal for these queues, besides their own expectedAlerts"""
+    """alerts that are normal for these, besides their own expectedAlerts"""
     expectedWait: NotRequired[str]
     """how long messages may wait, unless the queue has its own expectedWait; the longest of all matches applies"""
     pattern: str
-    """regular expression for the names that AMQP clients give their queues"""
+    """regular expression for the names that AMQP clients give their queues and exchanges; the default exchange is amq.default"""
 
 
 class VHostPermission(TypedDict):

@@ -145,7 +145,9 @@ function wordingOf(alert: string, queue?: Schemas['Backlog'], errorQueue?: Schem
   return usual
 }
 
-const channelOf = ({ labels }: Schemas['Finding']) => labels?.queue ?? labels?.stream ?? labels?.exchange
+/** A finding with a virtual host is about its default exchange, which is no channel. */
+const channelOf = ({ labels }: Schemas['Finding']) =>
+  labels?.vhost ? undefined : (labels?.queue ?? labels?.stream ?? labels?.exchange)
 
 export const ofChannel = (finding: Schemas['Finding']) => channelOf(finding) !== undefined
 

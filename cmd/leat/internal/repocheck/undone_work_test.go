@@ -50,6 +50,7 @@ var healthyWorkloads = []workload{
 	{channel: "filters", flags: "--kind exchange --type topic", act: func(a actor) {
 		a.Leat("link", "declare", a.channel, "history", "--pattern", "wanted")
 		a.runSchedule("wanted")
+		a.publish(5, `,"routingKey":"wanted"`)
 		a.publish(5, `,"routingKey":"other"`)
 	}},
 }
@@ -76,6 +77,11 @@ var troubledWorkloads = []workload{
 		a.succeed(1)
 	}, []string{"LeatMessagesDropped map[queue:overflows]"}},
 	{"no-links", "--kind exchange --type fanout", func(a actor) { a.publish(5, "") }, []string{"LeatUnroutable map[exchange:no-links]"}},
+	{"renamed-keys", "--kind exchange --type topic", func(a actor) {
+		a.Leat("link", "declare", a.channel, "history", "--pattern", "wanted")
+		a.publish(5, `,"routingKey":"other"`)
+		a.publish(1, `,"routingKey":"wanted"`)
+	}, []string{"LeatUnroutable map[exchange:renamed-keys]"}},
 	{"nightly", "--kind exchange --type topic", func(a actor) {
 		a.Leat("link", "declare", a.channel, "history", "--pattern", "wanted")
 		a.publish(1, `,"routingKey":"wanted"`)
