@@ -132,7 +132,7 @@ class Stage:
             network.heal()
 
     def declare(self, kind: Any = "queue", mode: Any = None, **policy: Any) -> None:
-        patch: Any = policy if kind == "stream" else {"retry": QUICK, **policy}
+        patch: Any = policy if kind == "stream" else {"maxDeliveries": 5, "retry": QUICK, **policy}
         self.api.declare(self.channel, kind=kind, mode=mode, policy=patch)
 
     def publish(self, *orders: str, key: str = "", **headers: object) -> list[int]:
