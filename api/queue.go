@@ -11,7 +11,7 @@ type PollRequest struct {
 	Max         int      `json:"max,omitempty" minimum:"1" maximum:"1000" doc:"maximum number of messages; large payloads make it fewer. Default: 10, and from a FIFO queue only one of each routing key"`
 	Wait        Duration `json:"wait,omitempty" doc:"long polling: how long to wait for the first message, at most 60s; default 0s"`
 	Lease       Duration `json:"lease,omitempty" doc:"lease of the messages; default: the lease of the queue's policy"`
-	RoutingKeys []string `json:"routingKeys,omitempty" nullable:"false" doc:"only messages with these routing keys; an empty list takes any message"`
+	RoutingKeys []string `json:"routingKeys,omitzero" nullable:"false" minItems:"1" doc:"only messages with these routing keys; an empty list is refused; default: any key"`
 	Consumer    string   `json:"consumer,omitempty" maxLength:"255" doc:"name of the consumer in the log; default: the Leat-Client header, or else the remote host"`
 	Ack         []string `json:"ack,omitempty" nullable:"false" maxItems:"10000" doc:"receipts to acknowledge first, such as those of the previous poll; they never wait for a message"`
 }

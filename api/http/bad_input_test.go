@@ -163,6 +163,8 @@ func TestBadInput(t *testing.T) {
 		"poll lease of 0s":      {"POST", "/v1/queues/q/poll", `{"lease":"0s"}`, nil, "invalid_field", "lease", none},
 		"poll lease of a year":  {"POST", "/v1/queues/q/poll", `{"lease":"9000h"}`, nil, "invalid_field", "lease", none},
 		"poll keys of a string": {"POST", "/v1/queues/q/poll", `{"routingKeys":"a"}`, nil, "invalid_field", "routingKeys", none},
+		"poll no keys":          {"POST", "/v1/queues/q/poll", `{"routingKeys":[]}`, nil, "invalid_field", "routingKeys", none},
+		"ack and poll no keys":  {"POST", "/v1/queues/q/poll", `{"routingKeys":[],"ack":["` + d.Receipt + `"]}`, nil, "invalid_field", "routingKeys", none},
 		"poll keys with null":   {"POST", "/v1/queues/q/poll", `{"routingKeys":["a",null]}`, nil, "invalid_field", "routingKeys", 1},
 		"poll a key with NUL":   {"POST", "/v1/queues/q/poll", `{"routingKeys":["a\u0000"]}`, nil, "invalid_field", "routingKeys", 0},
 		"poll as NUL":           {"POST", "/v1/queues/q/poll", `{"consumer":"\u0000"}`, nil, "invalid_field", "consumer", none},

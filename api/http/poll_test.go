@@ -46,12 +46,13 @@ func TestPollCarriesAcks(t *testing.T) {
 	require.Equal(t, 1, failed.Acked.Settled)
 }
 
-// The two interfaces differ, and programs may rely on either.
+// A program that computes its keys, and has none just now, must not get the messages of others.
 func TestPollForAnEmptyListOfKeys(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("q", `{}`)
 	s.publish("q", `{"routingKey":"k","payload":1}`)
 	require.Equal(t, "0", s.sql(`select count(*) from leat.poll('q', routing_keys => '{}')`))
-	require.Len(t, read[api.PollResult](s.must(200, "POST", "/v1/queues/q/poll", `{"routingKeys":[],"wait":"5s"}`)).Deliveries, 1)
+	s.must(422, "POST", "/v1/queues/q/poll", `{"routingKeys":[]}`)
+	require.Len(t, read[api.PollResult](s.must(200, "POST", "/v1/queues/q/poll", `{"routingKeys":null,"wait":"5s"}`)).Deliveries, 1)
 }

@@ -26,7 +26,7 @@ type ConsumeRequest struct {
 	Client      string        // the consumer's network address, displayed next to its name
 	Prefetch    int           // how many deliveries may be outstanding, 1 to 65,535
 	Lease       time.Duration // how long a delivery belongs to the consumer; 0: the queue's lease
-	RoutingKeys []string      // only messages with one of these keys; none: any
+	RoutingKeys []string      // only messages with one of these keys; nil: any. An empty list is refused
 	OnePerKey   bool          // from a FIFO queue, a key's next message comes only once the one before is settled
 	Priority    int           // at one broker, waiting consumers with a higher priority get messages first; polls have 0
 	// Exclusive refuses all other consumers of the queue, at all brokers. If it has one already, the

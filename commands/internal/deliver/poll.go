@@ -20,7 +20,7 @@ type PollRequest struct {
 	Max         int           // how many messages at most, 1 to 1,000
 	Wait        time.Duration // how long to wait for the first message, at most a minute
 	Lease       time.Duration // how long the messages belong to the consumer; 0: the queue's lease
-	RoutingKeys []string      // take only messages with one of these keys; none: any key
+	RoutingKeys []string      // take only messages with one of these keys; nil: any key. An empty list is refused
 	OnePerKey   bool          // from a FIFO queue, take at most one message of each key
 }
 
@@ -114,7 +114,9 @@ func (dl *Deliverer) checkPoll(req *PollRequest) error {
 		f.Between(-1, "lease", req.Lease, check.MinLease, check.MaxLease)
 	}
 	req.RoutingKeys = slices.Clone(req.RoutingKeys) // a claim may outlast the call
-	if len(req.RoutingKeys) > check.MaxPollKeys {
+	if req.RoutingKeys != nil && len(req.RoutingKeys) == 0 {
+		f.Invalid(-1, "routingKeys", "must not be empty: leave it out to take messages with any key")
+	} else if len(req.RoutingKeys) > check.MaxPollKeys {
 		f.Invalid(-1, "routingKeys", "has more than %d keys", check.MaxPollKeys)
 	}
 	for i, key := range req.RoutingKeys {
