@@ -145,7 +145,7 @@ begin
     ) d (name);
     if open_circuit_queues is not null then
         raise notice 'Messages were dead-lettered in % immediately: the circuit of their routing key is open.', open_circuit_queues
-            using hint = 'leat.circuits says why, and leat.close_circuit(queue, routing_key, recover => true) lets the key go on.';
+            using hint = 'leat.circuits says why, and leat.close_circuit(queue, routing_key) lets the key go on.';
     end if;
     return w.ids;
 end
