@@ -2017,7 +2017,7 @@ class PollRequest(TypedDict):
     max: NotRequired[int]
     """maximum number of messages; large payloads make it fewer. Default: 10, and from a FIFO queue only one of each routing key"""
     routingKeys: NotRequired[list[str]]
-    """only messages with these routing keys; an empty list takes any message"""
+    """only messages with these routing keys; an empty list is refused; default: any key"""
     wait: NotRequired[str]
     """long polling: how long to wait for the first message, at most 60s; default 0s"""
 
