@@ -20,7 +20,7 @@ func TestConvert(t *testing.T) {
 		require.NoError(t, err)
 		return text
 	}
-	made, notes, err := rabbitmq.Convert(read("definitions.json"))
+	made, report, err := rabbitmq.Convert(read("definitions.json"))
 	require.NoError(t, err)
 	text, err := api.Marshal(made)
 	require.NoError(t, err)
@@ -28,7 +28,8 @@ func TestConvert(t *testing.T) {
 	require.NoError(t, yaml.Load(text, &got))
 	require.NoError(t, yaml.Load(read("configuration.yml"), &want))
 	require.Equal(t, want, got, "%s", text)
-	require.Equal(t, strings.TrimSpace(string(read("notes.txt"))), strings.Join(notes, "\n"))
+	require.Equal(t, strings.TrimSpace(string(read("notes.txt"))), strings.Join(report.Notes, "\n"))
+	require.Equal(t, []string{"exchange spread", "binding spread -> jobs"}, report.LeftOut)
 
 	for _, wrong := range []string{"", "[]", "{}", `{"queues":{}}`} {
 		_, _, err := rabbitmq.Convert([]byte(wrong))
@@ -44,17 +45,37 @@ func TestImportOfOneVHost(t *testing.T) {
 		"bindings": [{"source": "amq.direct", "destination": "orders", "destination_type": "queue"}]}`
 	const named = `{"original_vhost_name": "shop", "metadata": {"default_queue_type": "quorum"}, ` + objects
 	for into, vhost := range map[string]string{"": "shop", "store": "store"} {
-		made, notes, err := rabbitmq.Import([]byte(named), into, api.Configuration{})
+		made, report, err := rabbitmq.Import([]byte(named), into, api.Configuration{})
 		require.NoError(t, err)
-		require.Empty(t, notes)
+		require.Zero(t, report)
 		require.Len(t, made.VHosts, 1)
 		require.Contains(t, made.VHosts[vhost].Policies, "bounded")
 		require.Equal(t, "quorum", made.VHosts[vhost].DefaultQueueType)
 		require.JSONEq(t, `{"x-queue-type": "quorum"}`, string(made.Channels[vhost+".orders"].AMQP.Arguments))
 		require.Equal(t, vhost+".orders", made.Links[0].Target)
 	}
-	_, notes, err := rabbitmq.Convert([]byte("{" + objects))
+	_, report, err := rabbitmq.Convert([]byte("{" + objects))
 	require.NoError(t, err)
-	require.Len(t, notes, 1)
-	require.Contains(t, notes[0], "without a virtual host: go into /")
+	require.Len(t, report.Notes, 1)
+	require.Contains(t, report.Notes[0], "without a virtual host: go into /")
+}
+
+func TestImportNamesWhatItLeavesOut(t *testing.T) {
+	t.Parallel()
+	const queue, binding = `"queues": [{"name": "q"}], `, `"bindings": [{"source": "amq.match", "destination": "q", "destination_type": "queue"`
+	for definitions, want := range map[string][]string{
+		queue + binding + `}]`: nil,
+		queue + binding + `, "arguments": {"x-match": "most"}}]`: {"binding amq.match -> q"},
+		binding + `}]`: {"binding amq.match -> q"},
+		`"queues": [{"name": "q", "vhost": "a"}, {"name": "q", "vhost": "b"}]`:                                              nil,
+		`"exchanges": [{"name": "e", "vhost": "a", "type": "topic"}, {"name": "e", "vhost": "b", "type": "direct"}]`:        {"exchange e in b"},
+		`"queues": [{"name": "q", "arguments": {"x-cache-size": 1}}], "parameters": [{"component": "shovel", "name": "s"}]`: nil,
+	} {
+		_, report, err := rabbitmq.Import([]byte("{"+definitions+"}"), "shop", api.Configuration{})
+		require.NoError(t, err)
+		require.Equal(t, want, report.LeftOut, definitions)
+	}
+	_, report, err := rabbitmq.Convert([]byte(`{"queues": [{"name": "` + strings.Repeat("q", 300) + `"}]}`))
+	require.NoError(t, err)
+	require.Len(t, report.LeftOut, 1)
 }

@@ -1,6 +1,7 @@
 package rabbitmq
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -41,33 +42,39 @@ type converter struct {
 	channelNameHolders Holders
 	seenLinks          map[string]bool
 	objectsByWarning   map[string][]string
+	leftOut            []string
 }
 
-// Convert translates a RabbitMQ definitions file into a Leat configuration. It also returns warnings about everything
-// that it omits or changes.
-func Convert(data []byte) (spec.Configuration, []string, error) {
-	made, notes, err := Import(data, "", spec.Configuration{})
+// Report says how the result of an import differs from the definitions.
+type Report struct {
+	Notes   []string // all that is omitted or changed, with the reasons
+	LeftOut []string // the exchanges, queues and bindings that are missing, so that messages would not take their former routes
+}
+
+// Convert translates a RabbitMQ definitions file into a Leat configuration.
+func Convert(data []byte) (spec.Configuration, Report, error) {
+	made, report, err := Import(data, "", spec.Configuration{})
 	if made.Channels != nil && !slices.ContainsFunc(slices.Collect(maps.Values(made.VHosts)), func(v spec.VHostSpec) bool {
 		return v.DefaultQueueType != "" || len(v.Permissions)+len(v.Policies) > 0
 	}) {
 		made.VHosts = nil // omit the section, because it has no settings and applying it would need admin rights
 	}
-	return made, notes, err
+	return made, report, err
 }
 
 // Import converts a RabbitMQ definitions file into additions to the current configuration. Existing channels keep their
 // settings, and existing users keep their roles. If vhost is set, everything except users and permissions is imported
 // into that virtual host. Otherwise an export of a single virtual host is imported into the host that it names.
-func Import(data []byte, vhost string, current spec.Configuration) (spec.Configuration, []string, error) {
+func Import(data []byte, vhost string, current spec.Configuration) (spec.Configuration, Report, error) {
 	c := converter{vhostOverride: vhost, current: current, channelNameHolders: Holders{}, seenLinks: map[string]bool{}, objectsByWarning: map[string][]string{}}
 	if err := json.Unmarshal(literal.Text(data), &c.file); err != nil {
 		if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 			err = fmt.Errorf("%s must not be a JSON %s", cmp.Or(strings.TrimPrefix(strings.TrimPrefix(wrong.Field, "Definitions."), "single."), "the file"), wrong.Value)
 		}
-		return c.result, nil, fmt.Errorf("read the definitions: %w", err)
+		return c.result, Report{}, fmt.Errorf("read the definitions: %w", err)
 	}
 	if c.Queues == nil && c.Exchanges == nil && c.Bindings == nil && c.Policies == nil && c.VHosts == nil && c.Users == nil && c.Permissions == nil {
-		return c.result, nil, errors.New("read the definitions: there are no queues, exchanges, bindings, policies, virtual hosts, users or permissions")
+		return c.result, Report{}, errors.New("read the definitions: there are no queues, exchanges, bindings, policies, virtual hosts, users or permissions")
 	}
 	c.result.Channels = map[string]spec.ChannelSpec{}
 	c.result.VHosts = map[string]spec.VHostSpec{}
@@ -102,12 +109,18 @@ func Import(data []byte, vhost string, current spec.Configuration) (spec.Configu
 	if len(c.result.Channels) == 0 && c.Queues == nil && c.Exchanges == nil {
 		c.result.Channels = nil // omit the empty section, which would delete all channels if applied with the prune option
 	}
-	return c.result, c.warnings(), nil
+	return c.result, Report{Notes: c.warnings(), LeftOut: slices.Compact(c.leftOut)}, nil
 }
 
 // warn records a warning about something that is lost or converted in the import.
 func (c *converter) warn(text, about string) {
 	c.objectsByWarning[text] = append(c.objectsByWarning[text], about)
+}
+
+// leaveOut records why the import lacks an exchange, a queue or a binding.
+func (c *converter) leaveOut(reason, about string) {
+	c.warn(reason, about)
+	c.leftOut = append(c.leftOut, about)
 }
 
 // warnings returns one line per warning, with all the objects that it applies to.
@@ -155,7 +168,7 @@ func (c *converter) importExchange(e Resource) {
 	arguments := ParseArguments(e.Arguments)
 	of := ExchangeType(e.Type, arguments)
 	if of == "" {
-		c.warn("type "+e.Type+" has no equivalent, and neither have its bindings", at.warningLabel())
+		c.leaveOut("type "+e.Type+" has no equivalent, and neither have its bindings", at.warningLabel())
 		return
 	}
 	if of == e.Type {
@@ -199,9 +212,13 @@ func (c *converter) addChannel(at Address, r Resource, arguments map[string]any)
 	name, exists := c.channelNameHolders.Resolve(at)
 	switch {
 	case exists && c.channelNameHolders[name].VHost != "":
+		first, merged := c.result.Channels[name]
+		if merged && c.vhostOverride != "" && (first.Type != r.Type || !bytes.Equal(first.AMQP.Arguments, encodeArguments(arguments))) {
+			c.leaveOut("was left out, because another of this name has other settings", warningLabel(at.resourceKind(), r.Name, cmp.Or(r.VHost, "/")))
+		}
 		return
 	case len(at.Name) > eventstore.MaxLabel || !eventstore.IsName(name) || !eventstore.IsName(at.VHost):
-		c.warn("was left out, because a channel cannot have this name", fmt.Sprintf("%s %q", at.resourceKind(), name))
+		c.leaveOut("was left out, because a channel cannot have this name", fmt.Sprintf("%s %q", at.resourceKind(), name))
 		return
 	case !eventstore.IsName(at.preferredName()):
 		c.warn("is the channel "+name+", because a channel cannot have its usual name", at.warningLabel())
@@ -220,11 +237,17 @@ func (c *converter) addChannel(at Address, r Resource, arguments map[string]any)
 	if r.Durable != nil && !*r.Durable {
 		made.AMQP.Durable = r.Durable
 	}
-	if len(arguments) > 0 {
-		made.AMQP.Arguments, _ = json.Marshal(arguments) // cannot fail: the values were decoded from JSON
-	}
+	made.AMQP.Arguments = encodeArguments(arguments)
 	c.result.Channels[name] = made
 	c.channelNameHolders[name] = Holder{at.VHost, at.Exchange, true}
+}
+
+// encodeArguments returns nil if there are none.
+func encodeArguments(arguments map[string]any) (text json.RawMessage) {
+	if len(arguments) > 0 {
+		text, _ = json.Marshal(arguments) // cannot fail: the values were decoded from JSON
+	}
+	return text
 }
 
 // resolveFallbacks resolves the dead-letter or alternate exchange of each imported channel to a Leat channel name. Call it
@@ -263,12 +286,12 @@ func (c *converter) importBinding(b Binding) {
 	source, hasSource := c.bindingEndpoint(c.address(b.VHost, b.Source, true))
 	target, hasTarget := c.bindingEndpoint(c.address(b.VHost, b.Destination, b.DestinationType == "exchange"))
 	if !hasSource || !hasTarget {
-		c.warn("was left out, because one end is missing", about)
+		c.leaveOut("was left out, because one end is missing", about)
 		return
 	}
 	match, err := Match(cmp.Or(c.result.Channels[source].Type, c.current.Channels[source].Type), b.RoutingKey, b.Arguments)
 	if err != nil {
-		c.warn("was left out: "+err.Error(), about)
+		c.leaveOut("was left out: "+err.Error(), about)
 		return
 	}
 	match = Keyed(match, c.channelNameHolders[source].VHost, b.RoutingKey)

@@ -91,11 +91,11 @@ func TestPolicyPrecedence(t *testing.T) {
 
 func TestImportNeverWidensRights(t *testing.T) {
 	t.Parallel()
-	made, notes, err := rabbitmq.Convert([]byte(`{"users": [{"name": "u"}],
+	made, report, err := rabbitmq.Convert([]byte(`{"users": [{"name": "u"}],
 		"permissions": [{"user": "u", "vhost": "/", "configure": "(", "write": "^a|b", "read": ""}],
 		"topic_permissions": [{"user": "u", "vhost": "/", "exchange": "amq.topic", "write": "^mine", "read": ""}]}`))
 	require.NoError(t, err)
-	require.Len(t, notes, 3)
+	require.Len(t, report.Notes, 3)
 	require.Nil(t, made.Channels, "pruning keeps them")
 	v, err := rabbitmq.NewVHost("/", made.VHosts["/"])
 	require.NoError(t, err)

@@ -186,22 +186,27 @@ func deleteOrNotFound[T any](from map[string]T, name string) error {
 	return nil
 }
 
-// importDefinitions imports RabbitMQ definitions, and responds with notes on any differences.
+// importDefinitions imports RabbitMQ definitions, and responds with notes on any differences. It refuses them if an exchange, a
+// queue or a binding would be missing.
 func (c *call) importDefinitions() (any, error) {
 	body, err := c.readUpload()
 	if err != nil {
 		return nil, err
 	}
-	var notes []string
+	var report rabbitmq.Report
 	err = c.editConfiguration(func(current spec.Configuration) (to spec.Configuration, err error) {
-		if to, notes, err = rabbitmq.Import(body, c.vhost, current); err != nil {
+		if to, report, err = rabbitmq.Import(body, c.vhost, current); err != nil {
 			return to, invalidRequestError("Cannot %v.", err)
+		}
+		if len(report.LeftOut) > 0 {
+			return to, invalidRequestError("Nothing was imported, because Leat cannot convert %s. Replace or remove them; leat config import gives the reasons.",
+				strings.Join(report.LeftOut, ", "))
 		}
 		return to, nil
 	})
-	if err != nil || notes == nil {
+	if err != nil || report.Notes == nil {
 		return nil, err
 	}
-	c.Logger.WarnContext(c.r.Context(), "definitions were imported with differences", "notes", notes) // also log these warnings, because most tools ignore the response
-	return object{"notes": notes}, nil
+	c.Logger.WarnContext(c.r.Context(), "definitions were imported with differences", "notes", report.Notes) // also log these warnings, because most tools ignore the response
+	return object{"notes": report.Notes}, nil
 }

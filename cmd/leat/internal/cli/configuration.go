@@ -71,7 +71,8 @@ func configApplyCommand(c *cli) *cobra.Command {
 		Use:   "apply [file]",
 		Short: "Apply the planned changes atomically",
 		Long: "Make all changes that plan shows, in one transaction. If one is impossible, nothing changes. Without a file,\n" +
-			"undo what was changed since a file was applied.",
+			"undo what was changed since a file was applied.\n\n" +
+			"To change the match of a link, you need --prune, which deletes the link that the earlier file declared.",
 	}
 	options := addConfigFlags(cmd)
 	cmd.RunE = c.withBroker(func(c *call) error {
@@ -84,7 +85,7 @@ func configApplyCommand(c *cli) *cobra.Command {
 func addConfigFlags(cmd *cobra.Command) *client.ConfigurationOptions {
 	options := &client.ConfigurationOptions{}
 	cmd.Flags().BoolVar(&options.Prune, "prune", false, "delete what any earlier file has declared, even that of another service, and this one does not list")
-	cmd.Flags().BoolVar(&options.Force, "force", false, "do so even if messages are lost")
+	cmd.Flags().BoolVar(&options.Force, "force", false, "do so even if messages are lost, or a pruned channel has a consumer or has had a message in the last hour")
 	return options
 }
 
@@ -313,7 +314,8 @@ func configImportCommand(c *cli) *cobra.Command {
 		Use:   "import <definitions.json>",
 		Short: "Convert the definitions of RabbitMQ, or the init.json of Sintropy Engine, into a configuration",
 		Long: "Convert the definitions that RabbitMQ exports, or the init.json of Sintropy Engine, and print the configuration.\n" +
-			"What has no equivalent is reported on standard error. The broker is not asked, and nothing changes.\n\n" +
+			"What has no equivalent is reported on standard error. The broker is not asked, and nothing changes.\n" +
+			"If an exchange, a queue or a binding is left out, the command prints the rest, and exits with 5.\n\n" +
 			"Sintropy Engine is another message broker on PostgreSQL. Its channels become queues and streams. Its\n" +
 			"channelLinks become links that match sourceRoutingKey exactly, and rewrite it to targetRoutingKey. A producer\n" +
 			"joins the allowlist of the channel that it names, and is left out if it names none. So are the routingKeys of a\n" +
@@ -332,28 +334,38 @@ func configImportCommand(c *cli) *cobra.Command {
 		case cmd.Flags().Changed("vhost") && !eventstore.IsName(*vhost):
 			return usageErrorf(cmd, "--vhost: %q is not a valid name", *vhost)
 		case *vhost != "":
-			convert = func(data []byte) (api.Configuration, []string, error) { return importRabbitMQVHost(*vhost, data) }
+			convert = func(data []byte) (api.Configuration, rabbitmq.Report, error) {
+				return importRabbitMQVHost(*vhost, data)
+			}
 		case sintropy.Is(data):
-			convert = sintropy.Convert
+			convert = importSintropy
 		}
-		made, notes, err := convert(data)
+		made, report, err := convert(data)
 		if err != nil {
 			return explainJSONError(data, err)
 		}
-		for _, note := range notes {
+		for _, note := range report.Notes {
 			fmt.Fprintln(cmd.ErrOrStderr(), note)
 		}
-		return c.printer(cmd).printConfiguration(made)
+		if err := c.printer(cmd).printConfiguration(made); err != nil || len(report.LeftOut) == 0 {
+			return err
+		}
+		return &exitError{exitRefused, "the configuration is incomplete, because it lacks " + terminalSafe(strings.Join(report.LeftOut, ", "))}
 	}
 	return cmd
 }
 
-func importRabbitMQVHost(vhost string, definitions []byte) (api.Configuration, []string, error) {
-	made, notes, err := rabbitmq.Import(definitions, vhost, api.Configuration{})
+func importSintropy(file []byte) (api.Configuration, rabbitmq.Report, error) {
+	made, notes, err := sintropy.Convert(file)
+	return made, rabbitmq.Report{Notes: notes}, err
+}
+
+func importRabbitMQVHost(vhost string, definitions []byte) (api.Configuration, rabbitmq.Report, error) {
+	made, report, err := rabbitmq.Import(definitions, vhost, api.Configuration{})
 	if v := made.VHosts[vhost]; v.DefaultQueueType == "" && len(v.Policies) == 0 {
 		made.VHosts = nil // omit an empty section, which only an administrator could apply
 	}
-	return made, notes, err
+	return made, report, err
 }
 
 func configSchemaCommand() *cobra.Command {
