@@ -37,6 +37,7 @@ language plpgsql set search_path = '' as $$
 declare
     now_ timestamptz := clock_timestamp();
 begin
+    update leat.brokers b set waited_on = used where b.id = broker and b.waited_on is distinct from used;
     if exists (select from leat.views_alive) then -- nobody can consume during a rebuild
         update leat.brokers b
         set since = least(b.since, now_), resumed_at = now_, downtime = b.downtime + greatest(now_ - b.served_at, '0')

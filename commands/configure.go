@@ -11,14 +11,14 @@ import (
 )
 
 // Configure plans a configuration, or applies it atomically. With req.Once, a file that a later one has superseded is
-// skipped. The second result is then the catalog with that later configuration.
+// skipped, unless req.Replaces names the later one. The second result is then the catalog with that later configuration.
 func (b Broker) Configure(ctx context.Context, req ConfigureRequest) (plan spec.Plan, instead *spec.Catalog, err error) {
-	return configure.Run(ctx, b.Declarations, req)
+	return configure.Run(ctx, b.Declarations, b.usageTracker, req)
 }
 
 // ConfigureTx is Configure within a transaction of the caller.
 func (b Broker) ConfigureTx(ctx context.Context, tx pgx.Tx, req ConfigureRequest) (plan spec.Plan, instead *spec.Catalog, err error) {
-	return configure.Run(ctx, catalog.InTx(b.Declarations, tx), req)
+	return configure.Run(ctx, catalog.InTx(b.Declarations, tx), b.usageTracker, req)
 }
 
 // Amend calls edit with the current configuration, and applies the partial configuration that it returns. The change is
@@ -44,6 +44,17 @@ func Drift(c spec.Catalog) (*spec.Applied, error) { return configure.Drift(c) }
 // IsLastApplied reports whether file is the configuration that was applied last.
 func IsLastApplied(c spec.Catalog, file spec.Configuration) bool {
 	return configure.IsLastApplied(c, file)
+}
+
+// IsSupersededAtStartup reports whether file was applied before, and the one in effect is another that only a starting broker has
+// applied.
+func IsSupersededAtStartup(c spec.Catalog, file spec.Configuration) bool {
+	return configure.IsSupersededAtStartup(c, file)
+}
+
+// NotInEffect returns what file would change or no longer lists, unless it is the configuration that was applied last.
+func NotInEffect(c spec.Catalog, file spec.Configuration) ([]spec.Change, error) {
+	return configure.NotInEffect(c, file)
 }
 
 // ChannelSpecOf converts the JSON form of a channel.

@@ -12,8 +12,8 @@ import (
 
 // ConfigurationOptions controls which destructive changes a configuration may make.
 type ConfigurationOptions struct {
-	Prune bool // delete what earlier configurations have declared, and this one does not list
-	Force bool // delete even if messages are lost
+	Prune bool // delete what earlier configurations have declared, and this one does not list; needed to change the match of a link
+	Force bool // delete even if messages are lost, or a channel has a consumer or has had a message in the last hour
 }
 
 // Configuration exports the broker's current configuration, or a past one if the client was created with AsOf. Users

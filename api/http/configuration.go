@@ -57,8 +57,8 @@ var configurationBodies = []bodySpec{
 }
 
 var configurationParameters = []parameter{
-	queryParameter[bool]("prune", "delete what earlier configurations have declared, and this one does not list; default false"),
-	queryParameter[bool]("force", "do so even if messages are lost; default false"),
+	queryParameter[bool]("prune", "delete what earlier configurations have declared, and this one does not list; needed to change the match of a link; default false"),
+	queryParameter[bool]("force", "do so even if messages are lost, or a pruned channel has a consumer or has had a message in the last hour; default false"),
 }
 
 var planConfigurationDoc = operation{
@@ -162,12 +162,14 @@ func (s *server) authorizePlan(c *call, how commands.ConfigureRequest) error {
 
 // ApplyOnce applies a broker's configuration file at startup, unless the file was applied before. In that case it
 // changes nothing, and the plan shows the drift. The second result is the configuration that has since superseded the
-// file, if any.
-func (h *Handler) ApplyOnce(ctx context.Context, actor string, file api.Configuration) (plan api.Plan, instead *queries.Configuration, err error) {
+// file, if any. The file is applied again if that is the one at the position replaces.
+func (h *Handler) ApplyOnce(
+	ctx context.Context, actor string, file api.Configuration, replaces domain.Position,
+) (plan api.Plan, instead *queries.Configuration, err error) {
 	s := h.server
 	s.startupFile.Store(&file)
 	plan, later, err := s.Commands.Configure(ctx, commands.ConfigureRequest{
-		Reader: s.Queries, Actor: actor, File: &file, Apply: true, Once: true, Users: true,
+		Reader: s.Queries, Actor: actor, File: &file, Apply: true, Once: true, Users: true, Replaces: replaces,
 	})
 	if later != nil {
 		instead = &queries.Configuration{Position: later.Applied.Position, At: later.Applied.At, Actor: later.Applied.Actor, Data: later.AppliedData}
@@ -188,7 +190,9 @@ func (s *server) appliedConfiguration(ctx context.Context) (*api.Applied, error)
 	catalog := stored.Catalog()
 	applied, err := commands.Drift(catalog)
 	if file := s.startupFile.Load(); file != nil && applied != nil {
-		applied.ReplacesStartupFile = !commands.IsLastApplied(catalog, *file)
+		var differences []api.Change
+		differences, err = commands.NotInEffect(catalog, *file)
+		applied.ReplacesStartupFile = len(differences) > 0
 	}
 	return applied, err
 }

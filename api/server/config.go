@@ -71,6 +71,8 @@ type Config struct {
 	logID            domain.LogID       // the log that the database holds
 	schemaUpgraded   bool               // this start upgraded the schema, locking out older brokers
 
+	revertedConfiguration domain.Position // the config.applied event that parsedConfigFile is to replace, or 0
+
 	metricsListener net.Listener // listens on MetricsListen
 }
 

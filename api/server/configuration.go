@@ -42,17 +42,49 @@ func withProblemList(err error) error {
 	return errors.New(strings.Join(lines, "\n"))
 }
 
-// applyConfigFile applies the file of --config, unless it was applied before. So a file has its effect once, however many
-// brokers start with it, and a restart undoes no later change.
+// unloggedTablesLostSQL tests whether a crash or a failover has emptied the unlogged tables since a configuration was applied, which
+// writes to leat.topology_writer.
+const unloggedTablesLostSQL = `-- server.unloggedTablesLost
+select not exists (select from leat.topology_writer)`
+
+// findRevertedConfiguration returns the position of the configuration in effect if this broker's earlier file is to replace
+// it, and otherwise 0. That is so if no person has applied it and no other broker runs, because the deployment has then been
+// rolled back. It precedes the broker's first heartbeat, so that brokers that start together do not defer to each other.
+func (b *broker) findRevertedConfiguration(ctx context.Context, config Config) (domain.Position, error) {
+	if config.parsedConfigFile == nil {
+		return 0, nil
+	}
+	declared, err := b.queries.Declared(ctx)
+	if err != nil || !commands.IsSupersededAtStartup(declared.Catalog(), *config.parsedConfigFile) {
+		return 0, err
+	}
+	b.logger.Info("the broker goes back to its earlier configuration, unless another broker runs; finding that out can take 15 s", "file", config.Configuration)
+	var heartbeatsLost bool
+	if err := b.pool.QueryRow(ctx, unloggedTablesLostSQL).Scan(&heartbeatsLost); err != nil {
+		return 0, fmt.Errorf("look for other brokers: %w", err)
+	}
+	if served, err := isServed(ctx, b.pool, heartbeatsLost); err != nil || served {
+		return 0, err
+	}
+	return declared.Applied.Position, nil
+}
+
+// applyConfigFile applies the file of --config if it is new, or if the deployment has gone back to it. So a file has its effect
+// once, however many brokers start with it, and a restart undoes nothing that a person has changed since.
 func (b *broker) applyConfigFile(ctx context.Context, config Config) error {
 	if config.parsedConfigFile == nil {
 		return nil
 	}
 	for {
-		plan, instead, err := b.api.ApplyOnce(ctx, configuringActor(), *config.parsedConfigFile)
+		plan, instead, err := b.api.ApplyOnce(ctx, configuringActor(), *config.parsedConfigFile, config.revertedConfiguration)
 		if err == nil {
 			b.logConfigured(config.Configuration, plan, instead)
 			return b.accessGuard.Refresh(ctx)
+		}
+		if errors.Is(err, &domain.Error{Code: domain.ConfigRefused}) && config.revertedConfiguration != 0 {
+			// Keep serving: going back needs --force or another file, and leat config apply needs a broker.
+			b.logger.Error("the broker cannot go back to its configuration, and serves with the later one", "file", config.Configuration, "error", withProblemList(err))
+			return nil
 		}
 		if !isTemporary(err) {
 			if !config.schemaUpgraded || ctx.Err() != nil {
@@ -93,17 +125,20 @@ func (b *broker) logConfigured(name string, plan api.Plan, instead *queries.Conf
 	for _, change := range plan.Changes {
 		counts[change.Action]++
 		warning := change.Warning
-		if change.Action == api.ActionKeep {
+		switch {
+		case change.Action == api.ActionDelete && plan.Position > 0:
+			b.logger.Info("the file has replaced this link", "file", name, change.Kind, change.Name)
+		case change.Action == api.ActionKeep || change.Action == api.ActionDelete:
 			warning = cmp.Or(warning, "this "+change.Kind+" stays") + ", although the file no longer lists it; leat config apply --prune deletes it"
 		}
 		if warning != "" && instead == nil {
 			b.logger.Warn(warning, "file", name, change.Kind, change.Name)
 		}
 	}
-	if plan.PruneWarning != "" && instead == nil {
+	if counts[api.ActionKeep] > 0 && instead == nil {
 		b.logger.Warn(plan.PruneWarning, "file", name)
 	}
-	created, changed := counts[api.ActionCreate], counts[api.ActionChange]
+	created, changed := counts[api.ActionCreate], counts[api.ActionChange]+counts[api.ActionDelete]
 	switch {
 	case plan.Position > 0:
 		b.logger.Info("the configuration was applied", "file", name, "created", created, "changed", changed, "position", plan.Position)
@@ -125,17 +160,44 @@ func (d *doctor) checkConfigFile(ctx context.Context) {
 	}
 	declared, unread := d.queries.Declared(ctx)
 	catalog := declared.Catalog()
-	applied, err := commands.Drift(catalog)
-	switch err = cmp.Or(unread, err); {
+	applied, undecoded := commands.Drift(catalog)
+	differences, err := commands.NotInEffect(catalog, *d.configFile)
+	switch err = cmp.Or(unread, undecoded, err); {
 	case err != nil:
 		d.fail("config", "", "the configuration cannot be read: %v", err)
-	case !commands.IsLastApplied(catalog, *d.configFile):
+	case len(differences) > 0:
 		warning := cmp.Or(applied, &api.Applied{}).PruneWarning()
-		d.notice("config", "leat config plan FILE --prune -- and then apply it. Read the plan first: "+warning,
-			"this broker's --config is not in effect: it is not the file that was applied last, and a start applies each file only once")
-	case applied.Drift > 0:
-		d.notice("config", "leat config plan", "objects that were changed since this broker's --config was applied: %d", applied.Drift)
+		d.notice("config", "leat config plan FILE --prune -- and then leat config apply. Read the plan first: "+warning,
+			"this broker's --config is not in effect, because another file was applied last. They differ in %s", describeDifferences(differences))
+	case commands.IsLastApplied(catalog, *d.configFile) && applied.Drift > 0:
+		d.notice("config", "leat config plan", "objects that differ from this broker's --config: %d", applied.Drift)
 	default:
 		d.pass("config", "")
 	}
+}
+
+// describeDifferences names the first few objects of a plan, with the settings that differ. It does not name users and virtual
+// hosts, which only administrators may see.
+func describeDifferences(changes []api.Change) string {
+	const most = 5
+	var texts []string
+	for _, change := range changes[:min(len(changes), most)] {
+		if change.Kind == "user" || change.Kind == "vhost" {
+			texts = append(texts, "a "+change.Kind)
+			continue
+		}
+		text := change.Kind + " " + change.Name
+		if change.Action == api.ActionChange {
+			settings := make([]string, len(change.Settings))
+			for i, s := range change.Settings {
+				settings[i] = s.Setting
+			}
+			text += " (" + strings.Join(settings, ", ") + ")"
+		}
+		texts = append(texts, text)
+	}
+	if len(changes) > most {
+		texts = append(texts, fmt.Sprintf("and %d more", len(changes)-most))
+	}
+	return strings.Join(texts, ", ")
 }

@@ -3,18 +3,12 @@ package server
 import (
 	"context"
 	"errors"
-	"fmt"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore/pgsession"
-	"leat/eventstore/supervise"
 )
-
-const heartbeatPollInterval = 250 * time.Millisecond
 
 // copyMarkSQL returns whether an operator has marked the database, which has not been taken over since, and whether that was
 // after the server's start. It runs before the upgrade, so it reads newer columns through JSON.
@@ -49,7 +43,7 @@ func markCopy(ctx context.Context, config Config) error {
 	} else if err != nil || sinceStart {
 		return err
 	}
-	switch served, err := isServed(ctx, pool); {
+	switch served, err := isServed(ctx, pool, false); {
 	case err != nil || served && marked:
 		return err
 	case served:
@@ -57,26 +51,4 @@ func markCopy(ctx context.Context, config Config) error {
 	}
 	_, err = pool.Exec(ctx, markCopySQL)
 	return err
-}
-
-const lastHeartbeatSQL = `-- server.lastHeartbeat
-select max(b.until) from leat.brokers b where b.until > clock_timestamp()`
-
-// isServed reports whether a broker serves the database. A fresh backup has the heartbeats of its original's brokers, so it
-// waits until one is renewed, or all have expired.
-func isServed(ctx context.Context, pool *pgxpool.Pool) (bool, error) {
-	var previous *time.Time
-	for {
-		var until *time.Time
-		if err := pool.QueryRow(ctx, lastHeartbeatSQL).Scan(&until); err != nil {
-			return false, fmt.Errorf("look for other brokers: %w", err)
-		}
-		if until == nil || previous != nil && until.After(*previous) {
-			return until != nil, nil
-		}
-		previous = until
-		if !supervise.Sleep(ctx, heartbeatPollInterval) {
-			return false, ctx.Err()
-		}
-	}
 }

@@ -24,7 +24,7 @@ const (
 	ChannelNotFound     Code = "channel_not_found"    //
 	ChannelConflict     Code = "channel_conflict"     // the channel exists with other settings
 	ChannelNotEmpty     Code = "channel_not_empty"    // the channel holds messages
-	ChannelInUse        Code = "channel_in_use"       // the channel takes the dead letters of a queue
+	ChannelInUse        Code = "channel_in_use"       // the channel takes the dead letters of a queue, or has a consumer or recent messages
 	QueueInUse          Code = "queue_in_use"         // an exclusive consumer has the queue, or wants it although there are others
 	LinkNotFound        Code = "link_not_found"       //
 	LinkConflict        Code = "link_conflict"        // the link exists with other settings

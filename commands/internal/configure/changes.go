@@ -22,19 +22,21 @@ import (
 // planExecutor executes the changes of a plan.
 type planExecutor struct {
 	catalog.Declarations
-	db            stmt.Querier // the transaction in which the embedded Declarations runs
-	actor         string
-	force         bool // delete channels with their messages
-	desired       spec.Configuration
-	current       currentCatalog
-	desiredLinks  map[string]spec.LinkSpec      // the configuration's links, keyed by their name in the plan
-	existingLinks map[string]domain.LinkID      // the existing links
-	points        map[string]spec.PointSettings // configured and existing replication points, keyed by their name in the plan
+	db             stmt.Querier // the transaction in which the embedded Declarations runs
+	actor          string
+	force          bool // delete channels with their messages
+	mayDeleteLinks bool
+	inUse          map[string]string // why pruned channels need force, by name
+	desired        spec.Configuration
+	current        currentCatalog
+	desiredLinks   map[string]spec.LinkSpec      // the configuration's links, keyed by their name in the plan
+	existingLinks  map[string]domain.LinkID      // the existing links
+	points         map[string]spec.PointSettings // configured and existing replication points, keyed by their name in the plan
 }
 
 func (d currentCatalog) newExecutor(tx pgx.Tx, c catalog.Declarations, to spec.Configuration, how Request) *planExecutor {
 	work := &planExecutor{
-		Declarations: c, db: stmt.Savepoints{Tx: tx}, actor: how.Actor, force: how.Force, desired: to, current: d,
+		Declarations: c, db: stmt.Savepoints{Tx: tx}, actor: how.Actor, force: how.Force, mayDeleteLinks: how.Prune || how.Once, desired: to, current: d,
 		desiredLinks: map[string]spec.LinkSpec{}, existingLinks: map[string]domain.LinkID{}, points: map[string]spec.PointSettings{},
 	}
 	for _, s := range slices.Concat(d.Points, to.Points) {
@@ -163,7 +165,7 @@ func rejectedChangesError(changes []spec.Change) error {
 
 // recordApplied records the applied configuration in the log, if anything has changed.
 func (c *planExecutor) recordApplied(ctx context.Context, before, after appliedConfig, changes []spec.Change) (domain.Position, error) {
-	same := before.currentFileDigest() == after.currentFileDigest() && slices.Equal(before.Unlisted, after.Unlisted)
+	same := before.currentFileDigest() == after.currentFileDigest() && before.AppliedBy == after.AppliedBy && slices.Equal(before.Unlisted, after.Unlisted)
 	if same && !slices.ContainsFunc(changes, func(c spec.Change) bool { return c.Action != spec.ActionKeep }) {
 		return 0, nil
 	}
@@ -183,7 +185,7 @@ func (c *planExecutor) applyChannel(ctx context.Context, action string, change *
 		_, err := c.AlterChannel(ctx, c.actor, name, policy.Patch{DeadLetterTo: new("")})
 		return err
 	case spec.ActionDelete:
-		return c.applyDestructive(ctx, change, catalog.DeleteChannel{Name: name, Force: c.force})
+		return c.deleteChannel(ctx, change)
 	case spec.ActionCreate:
 		s.Policy.DeadLetterTo = nil // the dead-letter channel may not be declared yet
 		channel, err := ChannelSpec(name, s)
@@ -232,7 +234,7 @@ func (c *planExecutor) applyLink(ctx context.Context, action string, change *spe
 	change.Warning = patternWarning(s.Match)
 	switch action {
 	case spec.ActionDelete:
-		return c.DeleteLink(ctx, c.actor, c.existingLinks[name])
+		return c.deleteLink(ctx, name)
 	case spec.ActionCreate:
 		_, _, err := c.DeclareLink(ctx, c.actor, s)
 		return err

@@ -1,18 +1,19 @@
 // Package configure plans and applies configurations.
 //
 // It flattens the current catalog and the configuration into settings (items.go), compares them (plan.go), and
-// runs each difference as a catalog command, all in one transaction (changes.go).
+// runs each difference as a catalog command, all in one transaction (changes.go). pruning.go guards deletions, and
+// startup.go relates a broker's own file to the configuration in effect.
 package configure
 
 import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 
 	"leat/commands/internal/catalog"
+	"leat/commands/internal/usage"
 	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
@@ -29,10 +30,13 @@ type Request struct {
 	Actor  string
 	File   *spec.Configuration // nil: the configuration that was applied last
 	Apply  bool                // false: only plan
-	Once   bool                // if the file was applied before, plan it but do not apply it again
+	Once   bool                // a broker starts with the file: if it was applied before, plan it but do not apply it again
 	Users  bool                // the caller may change users and virtual hosts
 	Prune  bool                // delete what earlier configurations declared and this one does not list
-	Force  bool                // proceed even if messages are lost
+	Force  bool                // proceed even if messages are lost, or a pruned channel is in use
+
+	// Replaces is the position of a config.applied event. While that is the latest one, Once does apply a file again.
+	Replaces domain.Position
 }
 
 // errDryRun rolls back the transaction of a dry run.
@@ -40,7 +44,7 @@ var errDryRun = errors.New("only planned")
 
 // Run plans or applies a configuration. Planning executes all changes and rolls them back, to find out which would
 // fail.
-func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Plan, instead *spec.Catalog, err error) {
+func Run(ctx context.Context, d catalog.Declarations, waiters *usage.Tracker, how Request) (plan spec.Plan, instead *spec.Catalog, err error) {
 	err = catalog.Together(ctx, d, func(tx pgx.Tx, d catalog.Declarations) error {
 		stored, err := how.Reader.CatalogTx(ctx, tx)
 		if err != nil {
@@ -77,21 +81,20 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 		plan.UnmanagedLinks = now.unmanagedLinks(before, to, wanted)
 		plan.PruneWarning = now.pruneWarning(plan.Changes)
 		_, plan.Warnings = now.withKeptPartitions(to.Points)
-		if how.Once && !slices.Contains(before.Files, digest) {
-			// Earlier releases hashed a file without its empty sections. Check that digest too, so that a file they
-			// applied is not applied again.
-			if earlier := digestOf(to.WithoutEmptySections()); slices.Contains(before.Files, earlier) {
-				digest = earlier
+		if known := before.knownDigest(to, digest); how.Once && known != "" {
+			if known == before.currentFileDigest() {
+				return errDryRun
 			}
-		}
-		if how.Once && slices.Contains(before.Files, digest) {
-			if digest != before.currentFileDigest() {
+			if stored.Applied.Position != how.Replaces {
 				instead = &stored
+				return errDryRun
 			}
-			return errDryRun
 		}
 		plan.Warnings = append(plan.Warnings, now.warnings(before, to, plan.Changes, how)...)
 		work := now.newExecutor(tx, d, wanted, how)
+		if err := work.findChannelsInUse(ctx, waiters, plan.Changes); err != nil {
+			return err
+		}
 		if err := work.applyChanges(ctx, plan.Changes); err != nil {
 			return err
 		}
@@ -101,7 +104,9 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 		if err := rejectedChangesError(plan.Changes); err != nil {
 			return err
 		}
-		plan.Position, err = work.recordApplied(ctx, before, before.afterApplying(now, to, digest, plan.Changes), plan.Changes)
+		after := before.afterApplying(now, to, digest, plan.Changes)
+		after.AppliedBy = how.appliedBy()
+		plan.Position, err = work.recordApplied(ctx, before, after, plan.Changes)
 		return err
 	})
 	if errors.Is(err, errDryRun) {
@@ -142,12 +147,4 @@ func Drift(c spec.Catalog) (*spec.Applied, error) {
 		}
 	}
 	return &about, nil
-}
-
-// IsLastApplied reports whether file is the configuration that was applied last. If an erasure has replaced that one's
-// digest, any file counts as it.
-func IsLastApplied(c spec.Catalog, file spec.Configuration) bool {
-	last, err := currentCatalog{c}.lastApplied()
-	digest := last.currentFileDigest()
-	return err == nil && (digest == digestOf(file) || digest == digestOf(file.WithoutEmptySections()) || strings.HasPrefix(digest, "leat-erased:"))
 }

@@ -17,6 +17,8 @@ type appliedConfig struct {
 	Unlisted []itemKey `json:"unlisted,omitempty"`
 	// Files lists the digests of the applied files. The last one is in effect.
 	Files []string `json:"files"`
+	// AppliedBy says whether the file in effect was applied by a starting broker, or on request.
+	AppliedBy string `json:"appliedBy"`
 	// PrunedFilters holds the points with a filter that were pruned, and not listed since. leat_core.declare_point reads it,
 	// so that a running reader whose subscription recreates the point gets the same filter. A program that creates the point
 	// explicitly has to name the filter itself. A filter is forgotten when the point gets another, or its stream is pruned.
@@ -30,6 +32,7 @@ const maxAppliedFiles = 100
 func (d currentCatalog) lastApplied() (a appliedConfig, err error) {
 	if d.Applied != nil {
 		err = json.Unmarshal(d.AppliedData, &a)
+		a.AppliedBy = cmp.Or(a.AppliedBy, inferAppliedBy(d.Applied.Actor))
 	}
 	return a, err
 }
@@ -99,7 +102,8 @@ func (a appliedConfig) afterApplying(d currentCatalog, c spec.Configuration, fil
 }
 
 // plan diffs the current catalog against a configuration. before is the last applied configuration. With prune, objects
-// that are no longer listed are deleted. governed is the configuration with its RabbitMQ policies applied.
+// that are no longer listed are deleted, and otherwise only the links that c replaces. governed is the configuration with its
+// RabbitMQ policies applied.
 func (d currentCatalog) plan(before appliedConfig, c spec.Configuration, prune bool) (changes []spec.Change, governed spec.Configuration) {
 	changes = []spec.Change{}
 	governed = d.withPolicies(before, c, prune)
@@ -130,6 +134,7 @@ func (d currentCatalog) plan(before appliedConfig, c spec.Configuration, prune b
 			changes = append(changes, change)
 		}
 	}
+	parallel := d.parallelLinks(c)
 	for it := range before.managedItems(d) {
 		_, listed := wanted[it]
 		if it.Kind == kindChannel {
@@ -139,7 +144,7 @@ func (d currentCatalog) plan(before appliedConfig, c spec.Configuration, prune b
 			continue
 		}
 		change := spec.Change{Action: spec.ActionKeep, Kind: it.Kind, Name: it.Name}
-		if prune {
+		if prune || parallel[it] {
 			change.Action = spec.ActionDelete
 		} else if it.Kind == kindLink && live[it]["enabled"] != "false" {
 			change.Warning = "this link still routes messages"

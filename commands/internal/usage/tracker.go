@@ -1,4 +1,5 @@
-// Package usage records which channels are in use, so that only idle ones are deleted (commands/auto_delete.sql).
+// Package usage records which channels are in use, so that only idle ones are deleted (commands/auto_delete.sql) or
+// pruned (commands/prune.sql).
 package usage
 
 import (
@@ -37,7 +38,7 @@ func (w *Tracker) Add(channel string, n int) {
 func (w *Tracker) takeUsedChannels() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	channels := slices.Collect(maps.Keys(w.waitersByChannel))
+	channels := slices.Sorted(maps.Keys(w.waitersByChannel))
 	maps.DeleteFunc(w.waitersByChannel, func(_ string, n int) bool { return n == 0 })
 	return channels
 }
@@ -51,6 +52,42 @@ func (w *Tracker) ReportService(ctx context.Context) error {
 	err := stmt.Run(ctx, w.env.Pool, stmt.NoRow(AsyncSQL), stmt.NoRow(reportServiceSQL, w.env.Notifier.Broker(), w.takeUsedChannels(), w.lastReportFailed))
 	w.lastReportFailed = err != nil
 	return err
+}
+
+const waitedOnSQL = `-- commands.waitedOn
+with others as materialized (
+    select b.waited_on, b.served_at, leat_core.is_serving(b) as serving from leat.brokers b where b.id <> $1 and b.until > clock_timestamp()
+)
+select asked,
+    exists (select from others o where o.serving and o.served_at < asked),
+    array(select distinct unnest(o.waited_on) from others o)
+from coalesce($2::timestamptz, clock_timestamp()) asked`
+
+// reportPollInterval is how often WaitedOn looks for the reports of other brokers.
+const reportPollInterval = 50 * time.Millisecond
+
+// WaitedOn returns the channels on which a poll or a subscription waits at any broker, or has within about a second. It awaits
+// the next report of each other broker, so that it misses no wait that began before the call.
+func (w *Tracker) WaitedOn(ctx context.Context, db stmt.Querier) ([]string, error) {
+	var (
+		asked    *time.Time
+		awaiting bool
+		channels []string
+	)
+	for {
+		if err := stmt.QueryRow(ctx, db, waitedOnSQL, []any{w.env.Notifier.Broker(), asked}, &asked, &awaiting, &channels); err != nil {
+			return nil, err
+		}
+		if !awaiting {
+			break
+		}
+		if err := w.env.Pause(ctx, reportPollInterval); err != nil {
+			return nil, err
+		}
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.AppendSeq(channels, maps.Keys(w.waitersByChannel)), nil
 }
 
 // TouchSQL records a use of the channel $1 that lasts for $2.

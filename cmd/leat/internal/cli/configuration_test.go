@@ -22,15 +22,44 @@ func TestStartupFileThatIsNotInEffect_Long(t *testing.T) {
 	verdicts := func(p *clitest.Process) string {
 		return p.Leat("status") + command(t.Context(), "", p.Args("doctor")...).Out
 	}
-	require.NotContains(t, verdicts(serve("order.#")), "--config")
-	require.Regexp(t, `still routes.*order\.#.*\n.*has one configuration`, serve("order.paid").Log())
+	first := serve("order.#")
+	require.NotContains(t, verdicts(first), "--config")
+	first.Interrupt()
+	later := serve("order.paid")
+	require.Regexp(t, `replaced this link.*order\.#`, later.Log())
 
 	reverted := serve("order.#")
-	require.Regexp(t, `(?s)--config is another file.*config +notice: this broker's --config is not in effect.*has one configuration`, verdicts(reverted))
+	require.Equal(t, "order.paid", clitest.InDatabase(t, database, patternsSQL))
+	require.Regexp(t, `(?s)--config is another file.*config +notice: this broker's --config is not in effect.* link events -> shipping`, verdicts(reverted))
 	require.Contains(t, reverted.Exits(exitOK, "", "config", "apply", file, "--prune").Errs, "has one configuration")
 	require.NotContains(t, verdicts(reverted), "--config")
 	reverted.Leat("channel", "alter", "shipping", "--lease", "7s")
-	require.Regexp(t, `config +notice: objects that were changed .*: 1`, verdicts(reverted))
+	require.Regexp(t, `config +notice: objects that differ .*: 1`, verdicts(reverted))
+}
+
+const patternsSQL = `select string_agg(pattern, ' ') from leat.links`
+
+func TestBrokerThatStartsAloneGoesBackToItsFile_Long(t *testing.T) {
+	t.Parallel()
+	_, database := dbtest.BorrowURL(t)
+	file := filepath.Join(t.TempDir(), "shop.yml")
+	serve := func(pattern, want string) *clitest.Process {
+		t.Helper()
+		clitest.WriteFile(t, file, `{channels: {events: {kind: exchange, type: topic}, shipping: {}},
+			links: [{source: events, target: shipping, match: {pattern: `+pattern+`}}]}`)
+		p := clitest.Serve(t, "--database-url", database, "--config", file)
+		require.Equal(t, want, clitest.InDatabase(t, database, patternsSQL))
+		return p
+	}
+	serve("old", "old").Interrupt()
+	serve("new", "new").Interrupt()
+	clitest.InDatabase(t, database, `insert into leat.brokers (id, looks, since, until) values ('killed', false, now(), now() + '1 s')`)
+	serve("old", "old").Interrupt()
+
+	again := serve("new", "new")
+	again.Leat("config", "apply", file, "--client", "leat@desk")
+	again.Interrupt()
+	serve("old", "new")
 }
 
 func TestExportWarnsOfDisabledUsers(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// A configuration file is applied only once. Neither a restart nor a broker with an old file undoes later changes.
+// A configuration file is applied only once. Neither a restart nor a broker that joins others with an old file undoes later changes.
 func TestBrokersWithDifferentFiles(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.NewURL(t)
