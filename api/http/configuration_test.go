@@ -135,7 +135,7 @@ func TestConfigurationDrift_Long(t *testing.T) {
 	require.Equal(t, 3, status().Drift)
 	require.Regexp(t, `(?m)^leat_config_drift 3$`, string(s.must(200, "GET", "/metrics", "").body))
 	differences := s.plan("")
-	require.Contains(t, differences, `change channel orders policy.lease:"2m0s">"1m0s" policy.maxDeliveries:9>5`)
+	require.Contains(t, differences, `change channel orders policy.lease:"2m0s">"1m0s" policy.maxDeliveries:9>20`)
 	require.Equal(t, differences, s.apply(""))
 	require.Empty(t, s.plan(""))
 	require.Zero(t, status().Drift)

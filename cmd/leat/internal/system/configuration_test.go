@@ -46,9 +46,9 @@ func TestBrokersWithDifferentFiles(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 9, deliveries(serve(old, "the configuration was applied before, and later changes stay; leat config plan shows them")))
 
-	require.Equal(t, 5, deliveries(serve(write("new.yml", `channels: {orders: {}}`), "the configuration was applied")))
+	require.Equal(t, 20, deliveries(serve(write("new.yml", `channels: {orders: {}}`), "the configuration was applied")))
 	again := serve(old, "this configuration is not applied, because a later one has replaced it; leat config apply would go back to it")
-	require.Equal(t, 5, deliveries(again))
+	require.Equal(t, 20, deliveries(again))
 	_, err = again.Channel(t.Context(), "gone")
 	require.NoError(t, err, "no start deletes anything")
 
