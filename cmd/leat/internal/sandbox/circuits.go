@@ -10,14 +10,12 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/commands"
 	"leat/eventstore/supervise"
 )
 
 // probeTimeout limits the wait for a probe to begin, which a test's own open transaction can hold up.
 const probeTimeout = 5 * time.Second
-
-const shortenCoolDownsSQL = `-- sandbox.shortenCoolDowns
-select leat_core.shorten_cool_downs($1, 'sandbox')`
 
 // skipCoolDowns lets time pass for all open circuits. It returns when those whose cool-down is over have chosen their probe.
 func (b broker) skipCoolDowns(ctx context.Context, by time.Duration) error {
@@ -30,9 +28,9 @@ func (b broker) skipCoolDowns(ctx context.Context, by time.Duration) error {
 		return fmt.Errorf("skip the cool-downs of circuits: %w", err)
 	}
 	defer conn.Close(ctx)
-	var ended time.Time
-	if err := conn.QueryRow(ctx, shortenCoolDownsSQL, by).Scan(&ended); err != nil {
-		return fmt.Errorf("skip the cool-downs of circuits: %w", err)
+	ended, err := commands.ShortenCoolDowns(ctx, conn, by)
+	if err != nil {
+		return err
 	}
 	for deadline := time.Now().Add(probeTimeout); ; supervise.Sleep(ctx, pollInterval) {
 		circuits, err := b.circuits(ctx, "")

@@ -2,7 +2,7 @@
 // clients call it, so that the rules for draining, skipping and comparing exist once.
 //
 // It runs a temporary PostgreSQL with a migrated template database. A test's broker is server.Run on a copy of the
-// template, with a port of its own. The sandbox uses that broker's public API, and one SQL function that shortens the
+// template, with a port of its own. The sandbox uses that broker's public API, and one command that shortens the
 // cool-downs of circuits. So ordinary brokers have no routes for tests, and a kit cannot reach a database that the sandbox has
 // not created.
 //
