@@ -451,7 +451,7 @@ type RetentionPatch = spec.RetentionPatch
 // Fields:
 //
 //	Strategy  string   // retry backoff: exponential doubles the delay after each attempt, fixed keeps it; one of exponential, fixed
-//	BaseDelay Duration // backoff before the first retry; given alone, it raises a queue's lower maxDelay
+//	BaseDelay Duration // backoff before the first retry; given alone, it raises a lower maxDelay
 //	MaxDelay  Duration // maximum backoff before a retry
 //	Jitter    float64  // fraction of the backoff that is random, from 0 to 1
 type Retry = spec.Retry
@@ -491,7 +491,7 @@ type PointSettings = spec.PointSettings
 // Fields:
 //
 //	Strategy  *string   // retry backoff: exponential doubles the delay after each attempt, fixed keeps it; default exponential; one of exponential, fixed
-//	BaseDelay *Duration // backoff before the first retry; given alone, it raises a queue's lower maxDelay; default 1s
+//	BaseDelay *Duration // backoff before the first retry; given alone, it raises a lower maxDelay; default 1s
 //	MaxDelay  *Duration // maximum backoff before a retry; default 1h
 //	Jitter    *float64  // fraction of the backoff that is random, from 0 to 1; default 0.2
 //

@@ -1,7 +1,7 @@
 -- The failure policy of replication points: retries with backoff, and then parking, stopping or skipping.
 
 -- Changes the failure policy. Null keeps a setting, and an empty park_in means to stop. retry has the settings of the
--- backoff that change, with its delays in seconds.
+-- backoff that change, with its delays in seconds. As in a queue, a baseDelay that comes alone raises a lower maxDelay.
 create function leat_core.set_failure_policy(stream text, point text, max_attempts bigint, park_in text, retry jsonb, actor text) returns void
 language plpgsql set search_path = '' as $$
 declare
@@ -11,6 +11,9 @@ begin
         raise exception 'maxAttempts must be from 1 to 1000' using errcode = 'LE003', column = 'maxAttempts';
     elsif park_in <> '' then
         perform leat_core.live_channel(park_in, 'parkIn', 'queue');
+    end if;
+    if retry -> 'baseDelay' > leat_core.failure_policy(p) #> '{retry,maxDelay}' then
+        retry := jsonb_build_object('maxDelay', retry -> 'baseDelay') || retry;
     end if;
     p.failures := p.failures || jsonb_strip_nulls(jsonb_build_object('maxAttempts', max_attempts, 'parkIn', park_in,
         'retry', coalesce(p.failures -> 'retry', '{}') || retry));

@@ -21,7 +21,7 @@ type Channel struct {
 	Lease               time.Duration // lease of a delivery, unless the poll names another one
 	MaxDeliveries       int           // number of failed attempts after which a message becomes a dead letter; 0: never
 	RetryStrategy       string        // retry backoff: exponential doubles the delay after each attempt, fixed keeps it
-	BaseDelay           time.Duration // backoff before the first retry; given alone, it raises a queue's lower maxDelay
+	BaseDelay           time.Duration // backoff before the first retry; given alone, it raises a lower maxDelay
 	MaxDelay            time.Duration // maximum backoff before a retry
 	Jitter              float64       // fraction of the backoff that is random, from 0 to 1
 	NonRetryable        []string      // error classes that dead-letter a message without a retry

@@ -21,6 +21,26 @@ func (s site) retries() (texts []string) {
 	return texts
 }
 
+func TestBaseDelayOfAPointRaisesItsMaximum(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	maxDelay := func() string { return read[api.Point](s.must(200, "GET", pointP, "")).Retry.MaxDelay.String() }
+	const file = "channels: {s: {kind: stream}}\npoints: [{stream: s, point: p, retry: {baseDelay: 2m}}]"
+	s.apply(file)
+	require.Equal(t, "2m0s", maxDelay())
+	require.Empty(t, s.plan(file))
+	for _, c := range []struct{ retry, want string }{
+		{`{"baseDelay":"1h"}`, "1h0m0s"},
+		{`{"baseDelay":"5s"}`, "1h0m0s"},
+		{`{"baseDelay":"2h","maxDelay":"30s"}`, "30s"},
+		{`{"jitter":0}`, "30s"},
+	} {
+		s.must(200, "PATCH", pointP, `{"retry":`+c.retry+`}`)
+		require.Equal(t, c.want, maxDelay(), c.retry)
+		require.Empty(t, s.plan(string(s.must(200, "GET", "/v1/config", "").body)), c.retry)
+	}
+}
+
 func TestPointShowsItsRetries(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

@@ -30,11 +30,12 @@ var defaultPointRetry = Retry{Strategy: "exponential", BaseDelay: Duration(time.
 // Name returns the point's name as shown in a plan of configuration changes.
 func (s PointSettings) Name() string { return fmt.Sprintf("%s %q", s.Stream, s.Point) }
 
-// Complete fills in the defaults of the filter and of the failure policy.
+// Complete fills in the defaults of the filter and of the failure policy. The default maxDelay is at least the base delay.
 func (s PointSettings) Complete() PointSettings {
 	match := *cmp.Or(s.Match, &Match{})
 	retry := *cmp.Or(s.Retry, &RetryPatch{})
 	usual := defaultPointRetry
+	usual.MaxDelay = max(usual.MaxDelay, *cmp.Or(retry.BaseDelay, &usual.BaseDelay))
 	switch {
 	case match.Headers != nil && string(match.Headers) != "null":
 		match.Type = cmp.Or(match.Type, "headers")

@@ -70,7 +70,7 @@ type CircuitPatch struct {
 // RetryPatch sets some settings of retries.
 type RetryPatch struct {
 	Strategy  *string   `json:"strategy,omitempty" enum:"exponential,fixed" doc:"retry backoff: exponential doubles the delay after each attempt, fixed keeps it; default exponential"`
-	BaseDelay *Duration `json:"baseDelay,omitempty" column:"base_delay" doc:"backoff before the first retry; given alone, it raises a queue's lower maxDelay; default 1s"`
+	BaseDelay *Duration `json:"baseDelay,omitempty" column:"base_delay" doc:"backoff before the first retry; given alone, it raises a lower maxDelay; default 1s"`
 	MaxDelay  *Duration `json:"maxDelay,omitempty" column:"max_delay" doc:"maximum backoff before a retry; default 1h"`
 	Jitter    *float64  `json:"jitter,omitempty" column:"jitter" minimum:"0" maximum:"1" doc:"fraction of the backoff that is random, from 0 to 1; default 0.2"`
 }

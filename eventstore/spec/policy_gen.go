@@ -41,7 +41,7 @@ type QueuePolicy struct {
 // Retry is the group retry of a Policy.
 type Retry struct {
 	Strategy  string   `json:"strategy" enum:"exponential,fixed" doc:"retry backoff: exponential doubles the delay after each attempt, fixed keeps it"`
-	BaseDelay Duration `json:"baseDelay" doc:"backoff before the first retry; given alone, it raises a queue's lower maxDelay"`
+	BaseDelay Duration `json:"baseDelay" doc:"backoff before the first retry; given alone, it raises a lower maxDelay"`
 	MaxDelay  Duration `json:"maxDelay" doc:"maximum backoff before a retry"`
 	Jitter    float64  `json:"jitter" doc:"fraction of the backoff that is random, from 0 to 1"`
 }

@@ -73,7 +73,7 @@ type Patch struct {
 // Retry is a group of fields in a Policy.
 type Retry struct {
 	Strategy  string        // retry backoff: exponential doubles the delay after each attempt, fixed keeps it
-	BaseDelay time.Duration // backoff before the first retry; given alone, it raises a queue's lower maxDelay
+	BaseDelay time.Duration // backoff before the first retry; given alone, it raises a lower maxDelay
 	MaxDelay  time.Duration // maximum backoff before a retry
 	Jitter    float64       // fraction of the backoff that is random, from 0 to 1
 }

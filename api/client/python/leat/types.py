@@ -2638,7 +2638,7 @@ class RetentionPatch(TypedDict):
 
 class Retry(TypedDict):
     baseDelay: str
-    """backoff before the first retry; given alone, it raises a queue's lower maxDelay"""
+    """backoff before the first retry; given alone, it raises a lower maxDelay"""
     jitter: float
     """fraction of the backoff that is random, from 0 to 1"""
     maxDelay: str
@@ -2659,7 +2659,7 @@ class RetryNowResult(TypedDict):
 
 class RetryPatch(TypedDict):
     baseDelay: NotRequired[str | timedelta]
-    """backoff before the first retry; given alone, it raises a queue's lower maxDelay; default 1s"""
+    """backoff before the first retry; given alone, it raises a lower maxDelay; default 1s"""
     jitter: NotRequired[float]
     """fraction of the backoff that is random, from 0 to 1; default 0.2"""
     maxDelay: NotRequired[str | timedelta]

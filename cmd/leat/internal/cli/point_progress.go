@@ -19,7 +19,7 @@ func pointAlterCommand(c *cli) *cobra.Command {
 	attempts := flags.Int("max-attempts", 0, "reported failures after which the point gives up on a message")
 	queue := flags.String("park-in", "", `queue for such messages; "": the point stops at them`)
 	strategy := flags.String("retry-strategy", "", "exponential doubles the backoff after each attempt, fixed keeps it")
-	baseDelay := flags.Duration("base-delay", 0, "backoff before the first retry; 1s for a new point")
+	baseDelay := flags.Duration("base-delay", 0, "backoff before the first retry; given alone, it raises a lower maximum; 1s for a new point")
 	maxDelay := flags.Duration("max-delay", 0, "maximum backoff before a retry; 30s for a new point")
 	jitter := flags.Float64("jitter", 0, "fraction of the backoff that is random, from 0 to 1; 0.2 for a new point")
 	partitions := flags.Int("partitions", 0, "a multiple of the current number of partitions, up to 64")
