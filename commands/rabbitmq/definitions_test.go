@@ -20,7 +20,7 @@ func TestConvert(t *testing.T) {
 		require.NoError(t, err)
 		return text
 	}
-	made, report, err := rabbitmq.Convert(read("definitions.json"))
+	made, report, err := rabbitmq.Convert(read("definitions.json"), "")
 	require.NoError(t, err)
 	text, err := api.Marshal(made)
 	require.NoError(t, err)
@@ -32,7 +32,7 @@ func TestConvert(t *testing.T) {
 	require.Equal(t, []string{"exchange spread", "binding spread -> jobs"}, report.LeftOut)
 
 	for _, wrong := range []string{"", "[]", "{}", `{"queues":{}}`} {
-		_, _, err := rabbitmq.Convert([]byte(wrong))
+		_, _, err := rabbitmq.Convert([]byte(wrong), "")
 		require.Error(t, err)
 	}
 }
@@ -54,7 +54,7 @@ func TestImportOfOneVHost(t *testing.T) {
 		require.JSONEq(t, `{"x-queue-type": "quorum"}`, string(made.Channels[vhost+".orders"].AMQP.Arguments))
 		require.Equal(t, vhost+".orders", made.Links[0].Target)
 	}
-	_, report, err := rabbitmq.Convert([]byte("{" + objects))
+	_, report, err := rabbitmq.Convert([]byte("{"+objects), "")
 	require.NoError(t, err)
 	require.Len(t, report.Notes, 1)
 	require.Contains(t, report.Notes[0], "without a virtual host: go into /")
@@ -75,7 +75,19 @@ func TestImportNamesWhatItLeavesOut(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, report.LeftOut, definitions)
 	}
-	_, report, err := rabbitmq.Convert([]byte(`{"queues": [{"name": "` + strings.Repeat("q", 300) + `"}]}`))
+	_, report, err := rabbitmq.Convert([]byte(`{"queues": [{"name": "`+strings.Repeat("q", 300)+`"}]}`), "")
 	require.NoError(t, err)
 	require.Len(t, report.LeftOut, 1)
+}
+
+func TestConvertDeclaresEmptyVHosts(t *testing.T) {
+	t.Parallel()
+	const queues = `"queues": [{"name": "q", "vhost": "shop"}]}`
+	made, _, err := rabbitmq.Convert([]byte(`{"vhosts": [{"name": "/"}, {"name": "shop"}], `+queues), "")
+	require.NoError(t, err)
+	require.Nil(t, made.VHosts, "an operator can apply the file")
+
+	made, _, err = rabbitmq.Convert([]byte(`{"vhosts": [{"name": "shop"}, {"name": "chat"}], `+queues), "")
+	require.NoError(t, err)
+	require.Contains(t, made.VHosts, "chat", "beside a declared virtual host, its clients would be refused")
 }

@@ -51,15 +51,27 @@ type Report struct {
 	LeftOut []string // the exchanges, queues and bindings that are missing, so that messages would not take their former routes
 }
 
-// Convert translates a RabbitMQ definitions file into a Leat configuration.
-func Convert(data []byte) (spec.Configuration, Report, error) {
-	made, report, err := Import(data, "", spec.Configuration{})
-	if made.Channels != nil && !slices.ContainsFunc(slices.Collect(maps.Values(made.VHosts)), func(v spec.VHostSpec) bool {
-		return v.DefaultQueueType != "" || len(v.Permissions)+len(v.Policies) > 0
-	}) {
-		made.VHosts = nil // omit the section, because it has no settings and applying it would need admin rights
+// Convert translates a RabbitMQ definitions file into a Leat configuration. vhost is as for Import.
+func Convert(data []byte, vhost string) (spec.Configuration, Report, error) {
+	made, report, err := Import(data, vhost, spec.Configuration{})
+	if !needsVHosts(made) {
+		made.VHosts = nil // only an administrator could apply the section
 	}
 	return made, report, err
+}
+
+// needsVHosts reports whether a virtual host has settings, or has no channel, so that it exists only if it is declared.
+func needsVHosts(c spec.Configuration) bool {
+	implied := map[string]bool{"/": true}
+	for _, channel := range c.Channels {
+		implied[channel.AMQP.VHost] = true
+	}
+	for name, v := range c.VHosts {
+		if !implied[name] || v.DefaultQueueType != "" || len(v.Permissions)+len(v.Policies) > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // Import converts a RabbitMQ definitions file into additions to the current configuration. Existing channels keep their

@@ -54,7 +54,7 @@ func TestDeclaredVHostsReserveTheirPrefix(t *testing.T) {
 		name, _ := holders.Resolve(at)
 		require.Equal(t, want, name, at)
 	}
-	made, _, err := rabbitmq.Convert([]byte(`{"vhosts": [{"name": "shop"}], "queues": [{"name": "shop.q", "vhost": "/"}, {"name": "q", "vhost": "shop"}]}`))
+	made, _, err := rabbitmq.Convert([]byte(`{"vhosts": [{"name": "shop"}], "queues": [{"name": "shop.q", "vhost": "/"}, {"name": "q", "vhost": "shop"}]}`), "")
 	require.NoError(t, err)
 	require.Equal(t, "shop", made.Channels["shop.q"].AMQP.VHost)
 	require.Equal(t, "/", made.Channels["shop.q.@queue"].AMQP.VHost)
@@ -93,7 +93,7 @@ func TestImportNeverWidensRights(t *testing.T) {
 	t.Parallel()
 	made, report, err := rabbitmq.Convert([]byte(`{"users": [{"name": "u"}],
 		"permissions": [{"user": "u", "vhost": "/", "configure": "(", "write": "^a|b", "read": ""}],
-		"topic_permissions": [{"user": "u", "vhost": "/", "exchange": "amq.topic", "write": "^mine", "read": ""}]}`))
+		"topic_permissions": [{"user": "u", "vhost": "/", "exchange": "amq.topic", "write": "^mine", "read": ""}]}`), "")
 	require.NoError(t, err)
 	require.Len(t, report.Notes, 3)
 	require.Nil(t, made.Channels, "pruning keeps them")

@@ -333,14 +333,10 @@ func configImportCommand(c *cli) *cobra.Command {
 			return usageErrorf(cmd, "--vhost is only for the definitions of RabbitMQ")
 		case cmd.Flags().Changed("vhost") && !eventstore.IsName(*vhost):
 			return usageErrorf(cmd, "--vhost: %q is not a valid name", *vhost)
-		case *vhost != "":
-			convert = func(data []byte) (api.Configuration, rabbitmq.Report, error) {
-				return importRabbitMQVHost(*vhost, data)
-			}
 		case sintropy.Is(data):
 			convert = importSintropy
 		}
-		made, report, err := convert(data)
+		made, report, err := convert(data, *vhost)
 		if err != nil {
 			return explainJSONError(data, err)
 		}
@@ -355,17 +351,9 @@ func configImportCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-func importSintropy(file []byte) (api.Configuration, rabbitmq.Report, error) {
+func importSintropy(file []byte, _ string) (api.Configuration, rabbitmq.Report, error) {
 	made, notes, err := sintropy.Convert(file)
 	return made, rabbitmq.Report{Notes: notes}, err
-}
-
-func importRabbitMQVHost(vhost string, definitions []byte) (api.Configuration, rabbitmq.Report, error) {
-	made, report, err := rabbitmq.Import(definitions, vhost, api.Configuration{})
-	if v := made.VHosts[vhost]; v.DefaultQueueType == "" && len(v.Policies) == 0 {
-		made.VHosts = nil // omit an empty section, which only an administrator could apply
-	}
-	return made, report, err
 }
 
 func configSchemaCommand() *cobra.Command {
