@@ -8,8 +8,10 @@ declare
     since     timestamptz := clock_timestamp() - interval '1 hour';
     high      bigint := coalesce(pg_sequence_last_value('leat.position_seq'), 0) + 1;
     low       bigint := leat_core.position_at(since, 1, high);
-    published integer[] := leat_core.published_to(
-        array(select c.id from leat.channels c where c.name = any (names) and c.deleted_at is null and c.kind = 'exchange'), since, low, high);
+    published integer[] := leat_core.published_to(array( -- only for the exchanges that have routed nothing, since it costs more
+        select c.id from leat.channels c
+        where c.name = any (names) and c.deleted_at is null and c.kind = 'exchange' and (leat_core.last_message_at(c, low, high) >= since) is not true
+    ), since, low, high);
     channel   leat.channels;
 begin
     for channel in select c.* from leat.channels c where c.name = any (names) and c.deleted_at is null loop
@@ -37,12 +39,18 @@ begin
     if channel.kind = 'stream' then
         return (select e.at from leat_core.stream_event(channel.id, 1::bigint << 62) e);
     end if;
-    return (
-        select e.at from leat_core.events_in(low, high) e
-        where e.channel_id = channel.id and e.message_ids is not null
-        order by e.position desc
-        limit 1);
+    return (select e.at from leat_core.newest_batches(channel.id, low, high, 1) e);
 end
+$$;
+
+-- Returns a channel's last events in [low, high) that refer to messages. The row comparison is tested in the index
+-- events_batches, so the earlier events of a channel that used to be busy are not fetched.
+create function leat_core.newest_batches(channel integer, low bigint, high bigint, most integer) returns setof leat.events
+language sql stable as $$ -- no SET clause, so that it is inlined
+    select * from leat_core.events_in(low, high) e
+    where (e.channel_id, e.position) >= (channel, low) and e.channel_id <= channel and e.message_ids is not null
+    order by e.channel_id desc, e.position desc
+    limit most
 $$;
 
 -- Returns those of the exchanges to which a message was published since a moment, whose events are in [low, high), even if no
@@ -90,10 +98,10 @@ declare
 begin
     sources := array(
         with upstream as (select w.channel_id from leat_core.walk_links(exchange, true) w)
-        select c.id
+        select u.channel_id
         from (select u.channel_id from upstream u union select s.id from upstream u, leat_core.dead_letter_sources(u.channel_id) s) u
-        join leat.channels c on c.id = u.channel_id
-        where leat_core.last_message_at(c, low, high) >= since);
+        -- With a join, the planner would call the function for every channel.
+        where (select leat_core.last_message_at(c, low, high) from leat.channels c where c.id = u.channel_id) >= since);
     if sources = '{}' then
         return false;
     end if;
@@ -104,10 +112,8 @@ begin
             select from (
                 select (case when e.kind = 'message.copied' then e.data ->> 'from' end)::bigint as routed,
                     row_number() over (order by e.position desc) as n
-                from leat_core.events_in(low, high) e
-                where e.channel_id = target and e.message_ids is not null and e.at >= since
-                order by e.position desc
-                limit most
+                from leat_core.newest_batches(target, low, high, most) e
+                where e.at >= since
             ) e
             where e.n = most or (select r.channel_id from leat.events r where r.position = e.routed and r.position >= low) = any (sources))
         then
