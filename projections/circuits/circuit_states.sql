@@ -6,7 +6,8 @@ create function leat_core.next_circuit_state(state text, trigger text) returns t
 language sql immutable as $$
     select case
         when trigger = 'trip' then 'open'
-        when trigger in ('culprit_gone', 'time_skipped') and state = 'open' then 'open'
+        when trigger = 'culprit_gone' and state = 'open' then 'open'
+        when trigger = 'time_skipped' and state = 'open' then 'open'
         when trigger = 'probe_chosen' and state in ('open', 'closing') then 'half_open'
         when trigger = 'nothing_to_probe' and state = 'open' then 'closing'
         when trigger = 'probe_acked' and state = 'half_open' then 'closing'

@@ -128,7 +128,7 @@ func TestG6TraceOfALongJob_Long(t *testing.T) {
 	receipt := broker.Take("orders").Receipt
 	_, err := pool.Exec(t.Context(), `select leat.extend('orders', array[$1], '5 min'::interval + n * '1 s'::interval) from generate_series(1, 250) n`, receipt)
 	require.NoError(t, err)
-	broker.Leat("pause", "orders")
+	require.Contains(t, broker.Exits(0, "", "pause", "orders").Errs, "still in flight: 1 message")
 	broker.Leat("nack", "orders", receipt, "--action", "deadLetter", "--reason", "no such codec")
 
 	require.Regexp(t, `^MESSAGE.*\n.* published[ ,].*\n.* delivered .*\n.* lease extended 250 times, until .*\n.* queue paused .*\n.* dead-lettered .*no such codec\n$`,
