@@ -3,7 +3,7 @@
 -- Returns those of the named channels that are in use, with the reason as the predicate of a sentence. waited_on has the
 -- channels on which polls and subscriptions wait.
 create function leat_core.channels_in_use(names text[], waited_on text[]) returns table (name text, reason text)
-language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
+language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
 declare
     since     timestamptz := clock_timestamp() - interval '1 hour';
     high      bigint := coalesce(pg_sequence_last_value('leat.position_seq'), 0) + 1;

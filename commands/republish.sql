@@ -314,7 +314,7 @@ $$;
 -- Takes the times with which messages came into their channel, and returns those that their copies keep: a due time that is still
 -- ahead, as it was last rescheduled, and an expiry after it. Both arrays are null if every message is due.
 create function leat_core.times_ahead(r leat.republishes, ids bigint[], inout due_ats timestamptz[], inout expires_ats timestamptz[])
-language plpgsql stable as $$ -- runs under its callers' settings
+language plpgsql as $$ -- runs under its callers' settings
 declare
     now_  timestamptz := clock_timestamp();
     moved jsonb;
@@ -341,28 +341,50 @@ end
 $$;
 
 -- Returns the last due time that leat_core.change_waiting has given to each of these messages, by id, or null if there is none. It may
--- add neighbouring messages. Such an event has one message and no data. The index events_late has it, unless it is close to its message.
+-- add neighbouring messages. Such an event has one message and no data. Most messages leave their queue soon after they have come, so
+-- it reads the events close to them first. Only for the others does it search the rest of the log, in the index events_late.
 create function leat_core.rescheduled(queue integer, ids bigint[]) returns jsonb
 language plpgsql stable as $$ -- runs under its callers' settings
 declare
-    near int8multirange := (select range_agg(int8range(i.id, i.id + 16384)) from unnest(ids) i (id));
+    nearby  constant integer := 16384;
+    near    int8multirange := (select range_agg(int8range(i.id, i.id + nearby)) from unnest(ids) i (id));
+    moved   jsonb;
+    waiting bigint[];
 begin
-    return (
-        select jsonb_object_agg(a.id, a.due_at order by a.position)
-        from leat_core.walk(format($q$
-            select e.message_ids[1], e.position, e.due_at
+    with events as (
+        select * from leat_core.walk(format($q$
+            select e.kind = 'message.altered', e.message_ids, e.position, e.due_at
             from unnest($3) r (range)
             cross join lateral (
                 select e.* from leat_core.events_in($1, $2) e
-                where e.channel_id = %1$s and e.message_ids is not null and e.position > lower(r.range) and e.position < upper(r.range)
-                union all
-                select e.* from leat_core.events_in($1, $2) e
-                where e.channel_id = %1$s and e.message_ids is not null and leat_core.spread(e.position, e.message_ids, e.message_ranges) = 0
-                  and e.message_ids[1] between lower(r.range) and upper(r.range) - 16384
+                where e.channel_id = %s and e.message_ids is not null and e.position > lower(r.range) and e.position < upper(r.range)
                 offset 0
             ) e
             where e.kind = 'message.altered' and e.data is null
-        $q$, queue), leat_core.parts(lower(near)), near) a (id bigint, position bigint, due_at timestamptz));
+               or e.kind in ('message.acked', 'message.discarded', 'message.purged', 'message.redriven')
+        $q$, queue), leat_core.parts(lower(near), upper(near)), near) e (altered boolean, message_ids bigint[], position bigint, due_at timestamptz)
+    )
+    select (select jsonb_object_agg(e.message_ids[1], e.due_at order by e.position) from events e where e.altered),
+        array(
+            select unnest(ids)
+            except
+            select i.id from events e, unnest(e.message_ids) i (id) where not e.altered and e.position < i.id + nearby
+            order by 1)
+    into moved, waiting;
+    if waiting = '{}' then
+        return moved;
+    end if;
+    return (
+        select coalesce(coalesce(moved, '{}') || jsonb_object_agg(e.id, e.due_at order by e.position), moved)
+        from leat_core.walk(format($q$
+            select e.message_ids[1], e.position, e.due_at
+            from leat_core.events_in($1, $2) e
+            where e.channel_id = %s and e.message_ids is not null and leat_core.spread(e.position, e.message_ids, e.message_ranges) = 0
+              and e.message_ids[1] = any ($3) and e.kind = 'message.altered' and e.data is null
+        $q$, queue), array(
+            select p.part from unnest(leat_core.parts(waiting[1] + nearby - 1)) p (part)
+            where not exists (select from leat.closed_partitions c where c.high = upper(p.part) and queue <> all (c.late))
+        ), waiting) e (id bigint, position bigint, due_at timestamptz));
 end
 $$;
 
