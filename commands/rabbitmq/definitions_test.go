@@ -90,4 +90,8 @@ func TestConvertDeclaresEmptyVHosts(t *testing.T) {
 	made, _, err = rabbitmq.Convert([]byte(`{"vhosts": [{"name": "shop"}, {"name": "chat"}], `+queues), "")
 	require.NoError(t, err)
 	require.Contains(t, made.VHosts, "chat", "beside a declared virtual host, its clients would be refused")
+
+	made, _, err = rabbitmq.Convert([]byte(`{"users": []}`), "")
+	require.NoError(t, err)
+	require.NotNil(t, made.VHosts, "a file without any section would be refused as empty")
 }

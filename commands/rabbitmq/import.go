@@ -54,7 +54,7 @@ type Report struct {
 // Convert translates a RabbitMQ definitions file into a Leat configuration. vhost is as for Import.
 func Convert(data []byte, vhost string) (spec.Configuration, Report, error) {
 	made, report, err := Import(data, vhost, spec.Configuration{})
-	if !needsVHosts(made) {
+	if made.Channels != nil && !needsVHosts(made) { // without channels, it may be the file's only section
 		made.VHosts = nil // only an administrator could apply the section
 	}
 	return made, report, err
