@@ -473,7 +473,7 @@ type Retry = spec.Retry
 //
 // Methods:
 //
-//	// Complete fills in the defaults of the filter and of the failure policy.
+//	// Complete fills in the defaults of the filter and of the failure policy. The default maxDelay is at least the base delay.
 //	Complete() PointSettings
 //
 //	// Name returns the point's name as shown in a plan of configuration changes.

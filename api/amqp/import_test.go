@@ -31,7 +31,7 @@ func TestImportedQueueEqualsDeclared(t *testing.T) {
 	}
 	file, err := json.Marshal(rabbit.Table{"queues": queues, "exchanges": []rabbit.Table{{"name": "dlx", "type": "fanout"}}})
 	require.NoError(t, err)
-	imported, _, err := definitions.Convert(file)
+	imported, _, err := definitions.Convert(file, "")
 	require.NoError(t, err)
 	file, err = json.Marshal(imported)
 	require.NoError(t, err)
@@ -66,7 +66,7 @@ func TestAlternateLinksAreManaged(t *testing.T) {
 	imported, _, err := definitions.Convert([]byte(`{"queues": [{"name": "unrouted"}],
 		"exchanges": [{"name": "a", "type": "topic", "arguments": {"alternate-exchange": "strays"}}, {"name": "b", "type": "topic"}, {"name": "strays", "type": "fanout"}],
 		"policies": [{"name": "p", "pattern": "^b$", "definition": {"alternate-exchange": "strays"}}],
-		"bindings": [{"source": "strays", "destination": "unrouted", "destination_type": "queue"}]}`))
+		"bindings": [{"source": "strays", "destination": "unrouted", "destination_type": "queue"}]}`), "")
 	require.NoError(t, err)
 	file, err := json.Marshal(imported)
 	require.NoError(t, err)

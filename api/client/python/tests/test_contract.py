@@ -517,11 +517,12 @@ def an_operator_relieves_a_worker(s: Stage) -> None:
     stuck, behind = s.publish("hang", "", gate=str(s.gate))
     worker = s.start("consume")
     worker.says(1, "begin", "id")
-    s.call("PATCH", "channels/{name}", {"policy": {"paused": "to see what the worker still does"}})
     [listed] = s.api.call("GET", "/v1/consumers", channel=s.channel)["consumers"]
     assert (listed["inFlight"], listed["oldestMessageId"]) == (2, stuck)
+    s.call("PATCH", "channels/{name}", {"policy": {"paused": "to see what the worker still does"}})
+    eventually(lambda: s.api.call("GET", "/v1/consumers", channel=s.channel)["consumers"][0]["inFlight"] == 1)  # the pause takes the other
     whose = {"consumer": listed["consumer"]}
-    assert s.call("POST", "queues/{name}/consumers/release", whose) == {"connections": 1, "released": 2}
+    assert s.call("POST", "queues/{name}/consumers/release", whose) == {"connections": 1, "released": 1}
     if s.client != "python":
         assert worker.says(1, "cancelled", "id") == [stuck]
     assert s.call("POST", "queues/{name}/consumers/disconnect", whose) == {"connections": 1, "released": 0}
