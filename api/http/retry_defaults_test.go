@@ -57,5 +57,5 @@ func TestBackoffOfALateAttempt(t *testing.T) {
 	var hours float64
 	require.NoError(t, s.pool.QueryRow(t.Context(), `
 		select extract(epoch from leat_core.backoff(c, 50)) / 3600 from leat.channels c where c.name = 'q'`).Scan(&hours))
-	require.Equal(t, 2.0, hours)
+	require.InDelta(t, 2, hours, 1e-9)
 }
