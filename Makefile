@@ -82,7 +82,7 @@ export PATH := $(CURDIR)/bin/postgresql/bin:$(CURDIR)/bin/prometheus/usr/bin:$(P
 export LD_LIBRARY_PATH := $(CURDIR)/bin/postgresql/lib$(addprefix :,$(LD_LIBRARY_PATH))
 
 # go keeps the linter that it has built in its cache, for other clones too. It has go vet.
-LINTER := go run -race=false github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+LINTER := go run -race=false github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.16.0
 
 # The other Go modules, whose dependencies stay out of Leat's.
 MODULES = $(patsubst ./%/go.mod,%,$(shell find . -mindepth 2 -name go.mod -not -path './bin/*' -not -path '*/testdata/*' -not -path '*/node_modules/*' -not -path './_try/*'))

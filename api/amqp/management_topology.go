@@ -5,8 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
-
-	"github.com/go-json-experiment/json/jsontext"
+	"encoding/json/jsontext"
 
 	"leat/api"
 	"leat/api/access"

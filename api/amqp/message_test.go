@@ -2,11 +2,11 @@ package amqp
 
 import (
 	"encoding/json"
+	"encoding/json/jsontext"
 	"math"
 	"slices"
 	"testing"
 
-	"github.com/go-json-experiment/json/jsontext"
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 

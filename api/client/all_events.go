@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
 	"io"
@@ -13,8 +14,6 @@ import (
 	"net/http"
 	"strconv"
 	"time"
-
-	jsonv2 "github.com/go-json-experiment/json"
 
 	"leat/api"
 	"leat/eventstore/domain"

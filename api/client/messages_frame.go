@@ -3,11 +3,10 @@ package client
 import (
 	"bytes"
 	"encoding/base64"
+	"encoding/json/v2"
 	"net/http"
 	"slices"
 	"strconv"
-
-	"github.com/go-json-experiment/json"
 
 	"leat/api"
 	"leat/eventstore/domain"

@@ -3,14 +3,12 @@ package client
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
 	"io"
 	"unicode/utf8"
-
-	jsonv2 "github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
-	jsonv1 "github.com/go-json-experiment/json/v1"
 
 	"leat/api"
 	"leat/eventstore/wire"
@@ -62,14 +60,14 @@ func marshalPayload(value any) ([]byte, error) {
 	if !mayHideInvalidUTF8(data) {
 		return data, nil
 	}
-	return data, jsonv2.MarshalWrite(io.Discard, value, jsonv1.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false))
+	return data, jsonv2.MarshalWrite(io.Discard, value, json.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false))
 }
 
 // marshalFurtherTypes encodes what encoding/json accepts only from Go 1.27 on, such as a map[float64]T or a map[any]any.
 func marshalFurtherTypes(value any) ([]byte, error) {
-	data, err := jsonv2.Marshal(value, jsonv1.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false), jsontext.EscapeForHTML(false),
+	data, err := jsonv2.Marshal(value, json.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false), jsontext.EscapeForHTML(false),
 		jsonv2.WithMarshalers(numbersAsNumbers))
-	if refusal, ok := errors.AsType[*jsonv1.UnsupportedTypeError](err); ok { // callers may test for the error types of encoding/json
+	if refusal, ok := errors.AsType[*json.UnsupportedTypeError](err); ok { // callers may test for the error types of encoding/json
 		return nil, &json.UnsupportedTypeError{Type: refusal.Type}
 	}
 	return data, err
@@ -77,7 +75,7 @@ func marshalFurtherTypes(value any) ([]byte, error) {
 
 // numbersAsNumbers keeps jsonv2 from taking a json.Number for a string.
 var numbersAsNumbers = jsonv2.MarshalToFunc(func(to *jsontext.Encoder, n json.Number) error {
-	return jsonv1.Number(n).MarshalJSONTo(to)
+	return json.Number(n).MarshalJSONTo(to)
 })
 
 // mayHideInvalidUTF8 looks for what encoding/json makes of invalid text. It writes U+FFFD in a string, and copies the invalid bytes

@@ -4,9 +4,8 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"unicode/utf8"
-
-	"github.com/go-json-experiment/json/jsontext"
 
 	"leat/api"
 	"leat/api/internal/budget"

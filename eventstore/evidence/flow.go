@@ -2,12 +2,11 @@ package evidence
 
 import (
 	"cmp"
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
-
-	"github.com/go-json-experiment/json"
 
 	"leat/eventstore/domain"
 	"leat/eventstore/internal/family"

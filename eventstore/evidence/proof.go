@@ -1,11 +1,11 @@
 package evidence
 
 import (
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"slices"
 
-	"github.com/go-json-experiment/json"
 	"golang.org/x/mod/sumdb/tlog"
 
 	"leat/eventstore/domain"

@@ -1,10 +1,9 @@
 package evidence
 
 import (
+	"encoding/json/v2"
 	"fmt"
 	"slices"
-
-	"github.com/go-json-experiment/json"
 
 	"leat/eventstore/domain"
 	"leat/eventstore/internal/family"

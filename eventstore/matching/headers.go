@@ -9,13 +9,12 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"math/big"
 	"reflect"
 	"regexp"
 	"slices"
 	"sync"
-
-	"github.com/go-json-experiment/json/jsontext"
 
 	"leat/eventstore/wire"
 )

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"fmt"
 	"maps"
 	"math/big"
@@ -13,10 +15,6 @@ import (
 	"strings"
 	"time"
 
-	jsonv2 "github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
-	jsonv1 "github.com/go-json-experiment/json/v1"
-
 	"leat/eventstore/wire"
 )
 
@@ -24,7 +22,7 @@ import (
 type Settings map[string]string
 
 // storedJSONOptions writes durations with the precision of the database.
-var storedJSONOptions = jsonv2.JoinOptions(jsonv1.DefaultOptionsV1(), jsonv2.WithMarshalers(jsonv2.MarshalToFunc(func(to *jsontext.Encoder, d Duration) error {
+var storedJSONOptions = jsonv2.JoinOptions(json.DefaultOptionsV1(), jsonv2.WithMarshalers(jsonv2.MarshalToFunc(func(to *jsontext.Encoder, d Duration) error {
 	return to.WriteToken(jsontext.String(time.Duration(d).Round(time.Microsecond).String()))
 })))
 

@@ -4,12 +4,10 @@ import (
 	"bytes"
 	"encoding/base64"
 	stdjson "encoding/json"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"slices"
 	"sync"
-
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
-	jsonv1 "github.com/go-json-experiment/json/v1"
 )
 
 // Append appends the JSON of v to b. Raw values keep their bytes, and maps are sorted by key.
@@ -120,7 +118,7 @@ var encoders = sync.Pool{New: func() any {
 	}
 	e.options = json.JoinOptions(
 		jsontext.AllowInvalidUTF8(true), // invalid UTF-8 is written as U+FFFD instead of causing an error
-		jsonv1.OmitEmptyWithLegacySemantics(true),
+		stdjson.OmitEmptyWithLegacySemantics(true),
 		json.Deterministic(true),
 		json.WithMarshalers(json.JoinMarshalers(
 			json.MarshalToFunc(raw), json.MarshalToFunc(binary), json.MarshalToFunc(events), json.MarshalToFunc(marshalNumber),
@@ -131,5 +129,5 @@ var encoders = sync.Pool{New: func() any {
 
 // marshalNumber writes a number as encoding/json does. Before Go 1.27, the JSON library takes this type for a string.
 func marshalNumber(to *jsontext.Encoder, n stdjson.Number) error {
-	return jsonv1.Number(n).MarshalJSONTo(to)
+	return stdjson.Number(n).MarshalJSONTo(to)
 }

@@ -3,10 +3,9 @@ package wire
 import (
 	"bytes"
 	"encoding/base64"
+	"encoding/json/jsontext"
 	"strconv"
 	"time"
-
-	"github.com/go-json-experiment/json/jsontext"
 )
 
 // AppendLine appends the event as one line. A payload that contains line breaks is written in

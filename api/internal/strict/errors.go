@@ -3,6 +3,8 @@ package strict
 import (
 	"bytes"
 	"encoding"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"errors"
 	"reflect"
 	"strconv"
@@ -10,8 +12,6 @@ import (
 	"time"
 
 	"github.com/agnivade/levenshtein"
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
 
 	"leat/eventstore/domain"
 	"leat/eventstore/literal"

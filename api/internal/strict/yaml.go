@@ -3,13 +3,13 @@ package strict
 import (
 	"bytes"
 	"cmp"
+	"encoding/json/jsontext"
 	"errors"
 	"reflect"
 	"slices"
 	"strconv"
 	"strings"
 
-	"github.com/go-json-experiment/json/jsontext"
 	yaml "go.yaml.in/yaml/v4"
 
 	"leat/eventstore/domain"

@@ -3,14 +3,13 @@ package check
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"io"
 	"strconv"
 	"strings"
 	"sync"
-
-	"github.com/go-json-experiment/json/jsontext"
 )
 
 // maxHeaderDepth is the maximum nesting depth of headers, and of AMQP tables.

@@ -19,7 +19,7 @@ func TestClientIsLight(t *testing.T) {
 	modules := strings.Fields(string(out))
 	require.Contains(t, modules, module)
 	require.Subset(t, []string{
-		module, "github.com/coder/websocket", "github.com/go-json-experiment/json", "golang.org/x/sync", "golang.org/x/text",
+		module, "github.com/coder/websocket", "golang.org/x/sync", "golang.org/x/text",
 		"golang.org/x/mod", // the client needs this module to verify proofs
 	}, modules)
 }

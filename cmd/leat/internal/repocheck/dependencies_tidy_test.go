@@ -18,7 +18,7 @@ func TestClientTestsAreLight(t *testing.T) {
 	t.Parallel()
 	module := modulePath(t)
 	allowed := []string{
-		"github.com/coder/websocket", "github.com/go-json-experiment/json", "github.com/jackc/", "golang.org/x/",
+		"github.com/coder/websocket", "github.com/jackc/", "golang.org/x/",
 		"github.com/stretchr/testify", "go.uber.org/goleak", "pgregory.net/rapid",
 		"github.com/ThreeDotsLabs/watermill",
 		"github.com/dlclark/regexp2", "github.com/klauspost/compress", "github.com/pierrec/lz4", // through dbtest
