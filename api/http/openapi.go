@@ -109,8 +109,13 @@ func (r route) openAPIOperation(registry huma.Registry) *huma.Operation {
 	if len(r.op.bodies) > 0 {
 		op.RequestBody = &huma.RequestBody{Required: !r.op.bodies[0].optional, Content: map[string]*huma.MediaType{}}
 	}
+	// OpenAPI has no place for the frames of a WebSocket, and huma leaves out a schema to which nothing refers.
+	var frames []*huma.Schema
 	for _, frame := range r.op.webSocketFrameTypes {
-		registry.Schema(frame, true, "") // registers the frame's schema, to which the route's description refers
+		frames = append(frames, schemaOf(registry, frame))
+	}
+	if frames != nil {
+		op.Extensions = map[string]any{"x-frames": frames}
 	}
 	for _, b := range r.op.bodies {
 		op.RequestBody.Content[b.contentType] = &huma.MediaType{Schema: schemaOf(registry, b.goType)}

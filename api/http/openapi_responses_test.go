@@ -53,4 +53,5 @@ func TestDocumentAllowsNewFieldsInResponses(t *testing.T) {
 		}
 	}
 	require.Contains(t, seen, "Problem")
+	require.Contains(t, doc.Components.Schemas, "DeliveriesFrame")
 }
