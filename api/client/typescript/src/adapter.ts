@@ -33,13 +33,15 @@ export type Orm = Adapter | { transaction(...given: never[]): unknown } | { $que
 export type TransactionOf<D> =
   D extends Adapter<infer Tx>
     ? Tx
-    : D extends { isTransaction: boolean; transaction(): { execute(work: (tx: infer Tx) => never): unknown } }
-      ? Tx
-      : D extends { transaction(work: (tx: infer Tx) => never): unknown }
+    : D extends { isTransaction: true }
+      ? D
+      : D extends { isTransaction: boolean; transaction(): { execute(work: (tx: infer Tx) => never): unknown } }
         ? Tx
-        : D extends { $connect: unknown; $transaction(work: (tx: infer Tx) => never): unknown }
+        : D extends { transaction(work: (tx: infer Tx) => never): unknown }
           ? Tx
-          : D
+          : D extends { $connect: unknown; $transaction(work: (tx: infer Tx) => never): unknown }
+            ? Tx
+            : D
 
 export type Row = Record<string, unknown>
 export type Watch = Parameters<Adapter['share']>[0]

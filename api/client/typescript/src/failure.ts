@@ -153,7 +153,7 @@ const maxCauses = 20
 function stackOf(error: unknown): string | undefined {
   const parts: string[] = []
   try {
-    for (const todo = isError(error) ? [error as unknown] : []; todo.length > 0 && parts.length < maxCauses; ) {
+    for (const todo = isError(error) ? [error as unknown] : []; todo.length > 0 && parts.length < maxCauses;) {
       const next = todo.shift()
       if (!isError(next)) {
         parts.push(describe(next).reason)

@@ -29,7 +29,7 @@ export function pageOf(
 /** Adds the other pages to the first one. */
 export async function complete(client: Transport, first: Flow, scope?: string, signal?: AbortSignal): Promise<Flow> {
   const { nextCursor, ...flow } = first
-  for (let cursor = nextCursor; cursor; ) {
+  for (let cursor = nextCursor; cursor;) {
     const page = await pageOf(client, flow.messageId, { scope, cursor }, signal)
     flow.messages.push(...page.messages)
     flow.truncated ||= page.truncated
@@ -45,7 +45,7 @@ export async function awaitFlow(client: Transport, id: number, options: WaitForF
     throw new RangeError(`timeout must be a number of milliseconds, not ${timeout}.`)
   }
   const scope = 'descendants'
-  for (const deadline = performance.now() + timeout; ; ) {
+  for (const deadline = performance.now() + timeout; ;) {
     const wait = Math.ceil(Math.min(Math.max(deadline - performance.now(), 1), maxPoll))
     const flow = await pageOf(client, id, { scope, wait: `${wait}ms`, ignorePoints: ignorePoints || undefined }, signal)
     if (flow.outcome === 'finished') {

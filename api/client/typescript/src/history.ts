@@ -85,7 +85,7 @@ export async function loadFrom<T, S = unknown>(
 ): Promise<Loaded<T, S>> {
   checkKey(key)
   let history: HistoryAfter<T, S> = { version: 0, first: 1, messages: [] }
-  for (let from = version; ; ) {
+  for (let from = version; ;) {
     const start = snapshot && from === version ? { snapshot: snapshot.version, basis: snapshot.basis || undefined } : { from }
     const address = { path: { name: stream }, query: { routingKey: key, limit: 1000, dedupId: dedupId || undefined, ...start } }
     const page = await client.send<Schemas['KeyPage']>('get', '/v1/streams/{name}/keys/-', address, { messages: true })

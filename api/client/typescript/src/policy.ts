@@ -106,7 +106,7 @@ export class FailurePolicy<T> {
   private async one(message: StreamMessage<T>, gate: Gate): Promise<boolean> {
     const { signal } = this
     const { withdrawn } = gate
-    for (const pause = pauses(); await gate.awaitTurn(message); ) {
+    for (const pause = pauses(); await gate.awaitTurn(message);) {
       try {
         await this.callHandler([message], gate)
         return true

@@ -266,7 +266,7 @@ export class Projection<T> {
    * undefined if the messages have to be discarded.
    */
   private async align(firsts: Firsts): Promise<Rows | undefined> {
-    for (let locked: number[] = []; ; ) {
+    for (let locked: number[] = []; ;) {
       const { rows, warning, mismatch, discard, lock } = await this.persist(locked, async (tx) => {
         const held = await this.offsets.lock(tx.sql, locked)
         await this.offsets.bind(tx.sql, [...firsts.values()][0]?.log ?? (await this.logOfBroker()))
@@ -326,7 +326,7 @@ export class Projection<T> {
 
   /** Applies messages of one source, after a check if they may not follow the stored offsets. */
   private async project(batch: StreamMessage<T>[], gate: Gate): Promise<void> {
-    for (let rest = batch; rest[0] && (await gate.awaitTurn(rest[0])); ) {
+    for (let rest = batch; rest[0] && (await gate.awaitTurn(rest[0]));) {
       const firsts: Firsts = new Map([...rest].reverse().map((message) => [partitionOf(message), message]))
       const partitions = [...firsts.keys()]
       const work: Work<Applied<T> | undefined> = async (tx, spare) => {

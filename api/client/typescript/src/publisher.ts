@@ -143,7 +143,7 @@ export class Publisher {
   private async deliver(all: Publication[]): Promise<void> {
     this.postponed.push(...all.filter(({ key }) => this.paused.has(key)))
     let batch = all.filter(({ key }) => !this.paused.has(key))
-    for (const pause = pauses(); ; ) {
+    for (const pause = pauses(); ;) {
       batch = batch.filter((publication) => !isAbandoned(publication))
       if (batch.length === 0) {
         return

@@ -156,7 +156,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
 
   /** Returns the next messages, or none at the end. */
   async next(most: number): Promise<Item<T>[]> {
-    for (let admitted = false; !this.finished && !this.options.signal?.aborted; ) {
+    for (let admitted = false; !this.finished && !this.options.signal?.aborted;) {
       let n = 0
       while (n < most && this.items[n]?.message) {
         n++

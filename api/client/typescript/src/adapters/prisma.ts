@@ -41,7 +41,7 @@ export function prisma(db: Prisma): BuiltIn<Prisma> {
  * the pool would hand out the open transaction. Prisma's own timeout ends the wait.
  */
 async function abandon(tx: Prisma, error: unknown): Promise<never> {
-  for (let busy = true; busy; ) {
+  for (let busy = true; busy;) {
     busy = await tx.$queryRawUnsafe('rollback and chain').then(() => false, timedOut)
   }
   throw error

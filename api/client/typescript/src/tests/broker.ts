@@ -150,7 +150,7 @@ export class Cutter {
       this.sockets.add(from)
       let left = this.bytes()
       from.on('error', end).on('close', end)
-      from.on('data', (data) => {
+      from.on('data', (data: Buffer) => {
         const part = data.subarray(0, left)
         left -= part.length
         to.write(part, left === 0 ? end : undefined)

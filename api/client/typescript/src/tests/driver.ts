@@ -68,12 +68,10 @@ interface Job {
 
 const job: Job = JSON.parse(process.argv[2] ?? '')
 const { channel, point, tokenFile } = job
-// A dispatcher has to match the version of undici in Node.js.
-const undici = Number.parseInt(process.versions.undici ?? '', 10) >= 8 ? 'undici-latest' : 'undici'
 const client = new Client(job.url, {
   autoCause: !job.noAutoCause,
   token: tokenFile && (() => readFileSync(tokenFile, 'utf8').trim()),
-  dispatcher: job.trustEnv ? new (await import(undici)).EnvHttpProxyAgent() : undefined,
+  dispatcher: job.trustEnv ? new (await import('undici')).EnvHttpProxyAgent() : undefined,
 })
 const stop = new AbortController()
 const { signal } = stop

@@ -1,4 +1,4 @@
-// An ingress that offers HTTP/2, which Node.js takes from version 26 on.
+// An ingress that offers HTTP/2, which Node.js takes by default.
 
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
@@ -85,9 +85,8 @@ test("the program's own dispatcher or fetch stays in use", async (t) => {
   )
   t.after(() => proxy.close())
   const address = `http://127.0.0.1:${await listen(proxy)}`
-  const major = Number.parseInt(process.versions.undici ?? '', 10)
   const agent = `
-    const undici = require('${major >= 8 ? 'undici-latest' : 'undici'}')
+    const undici = require('undici')
     const dispatcher = new undici.ProxyAgent('${address}')`
 
   assert.equal(await program(`${agent}; undici.setGlobalDispatcher(dispatcher)`, leaveSilence), 'ok')

@@ -41,11 +41,8 @@ test('a read whose connections all break gives up, although other requests succe
   await assert.rejects(quiet(url).call('get', '/livez', {}), { code: 'connection_lost' })
 })
 
-// The two stubs let undici 8 load in Node.js 20.
 const behindProxy = (url: string) => `
-require('node:worker_threads').markAsUncloneable ??= () => {}
-require('node:zlib').createZstdDecompress ??= () => {}
-const { EnvHttpProxyAgent, setGlobalDispatcher } = require('undici-latest')
+const { EnvHttpProxyAgent, setGlobalDispatcher } = require('undici')
 setGlobalDispatcher(new EnvHttpProxyAgent())
 const leat = new (require('../cjs/index.js').Client)('${url}', { warn: (text) => process.exit(console.error(text) ?? 1) })
 const stop = new AbortController()
@@ -53,7 +50,7 @@ leat.publish('proxied', 'arrived').then(() =>
   leat.consume('proxied', ({ payload }) => stop.abort(console.log(payload)), { signal: stop.signal }))
 `
 
-test('the global dispatcher of the latest undici leads requests and WebSockets through a proxy', async (t) => {
+test('the global dispatcher of undici leads requests and WebSockets through a proxy', async (t) => {
   await quiet().declare('proxied')
   const unserved = createTcpServer((socket) => socket.destroy())
   const url = `http://127.0.0.1:${await listen(unserved)}`

@@ -39,7 +39,7 @@ test('broken connections lose nothing and double nothing', async () => {
 
   let all = 0
   const publish = async (time: number) => {
-    for (const end = Date.now() + time; Date.now() < end; ) {
+    for (const end = Date.now() + time; Date.now() < end;) {
       const numbers = Array.from({ length: 1 + 30 * random() }, () => all++)
       await Promise.all(numbers.flatMap((n) => [leat.publish('torn', n), leat.publish('torn.stream', n)]))
     }
@@ -74,7 +74,7 @@ test('broken connections lose nothing and double nothing', async () => {
   )
   const times: Record<string, Map<number, number>> = { 'message.published': new Map(), 'message.acked': new Map() }
   const query = { channel: 'torn', kind: Object.keys(times).join(), payload: false, limit: 1000 }
-  for (let cursor: string | undefined = ''; cursor !== undefined; ) {
+  for (let cursor: string | undefined = ''; cursor !== undefined;) {
     const page: { events: { kind: string; messageIds?: number[] }[]; nextCursor?: string } = await direct.call(
       'get',
       '/v1/events',
