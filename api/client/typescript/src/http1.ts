@@ -1,4 +1,4 @@
-// From Node.js 26 on, fetch and WebSocket use HTTP/2 if a proxy offers it. An aborted request then leaves its connection in
+// In Node.js, fetch and WebSocket use HTTP/2 if a proxy offers it. An aborted request then leaves its connection in
 // use, even if that has gone silent. With HTTP/1, the next request gets a new one.
 //
 // Only a dispatcher can choose the protocol, and Node.js has no API to get one. So this module takes the global dispatcher from
@@ -21,7 +21,7 @@ interface Runtime {
 
 const runtime = globalThis as unknown as Runtime
 
-/** Earlier versions use HTTP/1, and later ones close a connection that does not respond to their pings. */
+/** Node.js 26 has undici 8. Later versions close a connection that does not respond to their pings. */
 const isAffected = runtime.process?.versions?.undici?.startsWith('8.') ?? false
 
 const currentDispatcher = Symbol.for('undici.globalDispatcher.2')

@@ -48,7 +48,7 @@ export function encode(payload: unknown, { contentType, headers }: ContentOption
     throw unsendable(`JSON cannot represent a payload of the type ${typeof payload}.`)
   }
   const bytes = bytesOf(payload)
-  return bytes ? { payloadBase64: toBase64(bytes), contentType, headers } : { payload, contentType, headers }
+  return bytes ? { payloadBase64: bytes.toBase64(), contentType, headers } : { payload, contentType, headers }
 }
 
 /** Returns the JSON of a message. Nothing that the caller changes after this call gets into it. */
@@ -92,7 +92,7 @@ export function received<T, Wire extends WireMessage>(wire: Wire, bigints?: bool
 export function unopened<T, Wire extends WireMessage>(wire: Wire): Received<Wire, T> {
   const { payload: text, payloadBase64, routingKey, headers, ...others } = wire
   const message = Object.assign(others, { payload: undefined, key: routingKey, headers: headers ?? {} })
-  Object.defineProperty(message, source, { value: payloadBase64 === undefined ? text : fromBase64(payloadBase64) })
+  Object.defineProperty(message, source, { value: payloadBase64 === undefined ? text : Uint8Array.fromBase64(payloadBase64) })
   return Object.defineProperty(message, 'raw', raw) as unknown as Received<Wire, T>
 }
 
@@ -117,19 +117,6 @@ function decode(bytes: Uint8Array, contentType: string | undefined, headers: obj
   }
 }
 
-function fromBase64(text: string): Uint8Array {
-  const binary = atob(text)
-  const bytes = new Uint8Array(binary.length)
-  for (let i = 0; i < binary.length; i++) {
-    bytes[i] = binary.charCodeAt(i)
-  }
-  return bytes
-}
-
 export function toBase64(bytes: Uint8Array): string {
-  let binary = ''
-  for (let i = 0; i < bytes.length; i += 8192) {
-    binary += String.fromCharCode(...bytes.subarray(i, i + 8192))
-  }
-  return btoa(binary)
+  return bytes.toBase64()
 }

@@ -34,13 +34,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
     private readonly path: string,
     protected readonly name: string,
     private readonly first: First['type'],
-  ) {
-    if (typeof WebSocket === 'undefined') {
-      throw new TypeError(
-        'There is no WebSocket. Node.js has it from version 22 on, and version 20 with --experimental-websocket.',
-      )
-    }
-  }
+  ) {}
 
   /** Returns the parameters of the next connection. */
   protected abstract query(): Address['query']

@@ -25,13 +25,11 @@ export interface RequestOptions extends ContentOptions, CauseOptions {
 /** Runs work with a signal that aborts after the timeout, and rejects then at the latest. */
 export async function within<T>(timeout: number, channel: string, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
   const done = new AbortController()
-  let timer: ReturnType<typeof setTimeout> | undefined
-  const late = new Promise<never>((_, reject) => {
-    const error = new LeatError('timeout', `No reply came from ${channel} within ${timeout} ms.`, { uncertain: true })
-    timer = setTimeout(reject, timeout, error)
-  })
+  const late = Promise.withResolvers<never>()
+  const error = new LeatError('timeout', `No reply came from ${channel} within ${timeout} ms.`, { uncertain: true })
+  const timer = setTimeout(late.reject, timeout, error)
   try {
-    return await Promise.race([work(done.signal), late])
+    return await Promise.race([work(done.signal), late.promise])
   } finally {
     clearTimeout(timer)
     done.abort()

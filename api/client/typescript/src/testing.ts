@@ -80,12 +80,10 @@ export class TestBroker {
   /** Stops the workers, and deletes the broker. Throws what a worker has thrown. */
   async close(): Promise<void> {
     this.closing.abort()
-    let timer: NodeJS.Timeout | undefined
-    const overdue = new Promise((resolve) => {
-      const message = 'A worker does not stop: it has to end when the signal that start gives it aborts.'
-      timer = setTimeout(() => resolve(this.failures.push(new AssertionError({ message }))), this.timeout)
-    })
-    await Promise.race([Promise.all(this.workers.splice(0)), overdue])
+    const overdue = Promise.withResolvers()
+    const message = 'A worker does not stop: it has to end when the signal that start gives it aborts.'
+    const timer = setTimeout(() => overdue.resolve(this.failures.push(new AssertionError({ message }))), this.timeout)
+    await Promise.race([Promise.all(this.workers.splice(0)), overdue.promise])
     clearTimeout(timer)
     this.loan.end()
     this.checkWorkers()

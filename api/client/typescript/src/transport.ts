@@ -24,8 +24,8 @@ export interface ClientOptions {
   autoCause?: boolean
   /**
    * In Node.js, a dispatcher for all requests and WebSockets. It has to come from the major version of the package undici in
-   * process.versions.undici. For a proxy, undici's setGlobalDispatcher(new EnvHttpProxyAgent()) needs no such match.
-   * From undici 8 on, create it with allowH2: false, or requests can stay on an HTTP/2 connection that has gone silent.
+   * process.versions.undici. Create it with allowH2: false, or requests can stay on an HTTP/2 connection that has gone silent.
+   * The proxy in HTTP_PROXY or HTTPS_PROXY needs none: run node with --use-env-proxy.
    */
   dispatcher?: object
 }

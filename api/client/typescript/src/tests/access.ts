@@ -81,10 +81,7 @@ const skip = !browser && process.env.CI !== 'true' && 'there is no browser'
 
 test('a page publishes, consumes and subscribes', { skip }, async () => {
   assert(browser, 'there is no browser')
-  let done = (_: string) => {}
-  const got = new Promise<string>((resolve) => {
-    done = resolve
-  })
+  const { promise: got, resolve: done } = Promise.withResolvers<string>()
   const server = createServer(async (question, response) => {
     const { url = '', method, headers } = question
     if (url === '/') {

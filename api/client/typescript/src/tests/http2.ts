@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
-import { mkdtemp, readFile, rm } from 'node:fs/promises'
+import { mkdtempDisposable, readFile } from 'node:fs/promises'
 import { createSecureServer } from 'node:http2'
 import { connect, createServer, type Socket } from 'node:net'
 import { tmpdir } from 'node:os'
@@ -15,8 +15,8 @@ const run = promisify(execFile)
 
 /** Starts an ingress that never responds on a connection again once it was asked for the channel "silence" there. */
 async function ingress(t: TestContext) {
-  const folder = await mkdtemp(join(tmpdir(), 'leat-ingress-'))
-  t.after(() => rm(folder, { recursive: true }))
+  const { path: folder, remove } = await mkdtempDisposable(join(tmpdir(), 'leat-ingress-'))
+  t.after(remove)
   const [key, cert] = [join(folder, 'key.pem'), join(folder, 'cert.pem')]
   const subject = '-subj /CN=localhost -addext subjectAltName=DNS:localhost,IP:127.0.0.1'
   const command = `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes ${subject}`

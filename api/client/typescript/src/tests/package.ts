@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import { execFile, spawn } from 'node:child_process'
-import { mkdtemp, readFile, rm, writeFile } from 'node:fs/promises'
+import { mkdtempDisposable, readFile, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
@@ -66,45 +66,36 @@ test('two copies work together, under fake timers', async () => {
 `
 
 test('the package works in a new folder, as its README says', async () => {
-  const folder = await mkdtemp(join(tmpdir(), 'leat-package-'))
-  try {
-    const packed = await run('npm', ['pack', '--silent', '--ignore-scripts', '--pack-destination', folder], { cwd: home })
-    await writeFile(join(folder, 'package.json'), '{}') // or npm would use the package.json of a parent folder
-    await run('npm', ['install', '--offline', '--no-audit', '--no-fund', `./${packed.stdout.trim()}`], { cwd: folder })
-    const files = { 'typed.mts': typed, 'required.ts': required, 'mixed.mts': mixed, 'copies.test.js': jestTest(broker.url) }
-    await Promise.all(Object.entries(files).map(([name, text]) => writeFile(join(folder, name), text)))
-    const tool = (name: string, ...flags: string[]) => run(join(home, 'node_modules/.bin', name), flags, { cwd: folder })
-    await Promise.all([
-      tool(
-        'tsc',
-        '--noEmit',
-        '--strict',
-        '--skipLibCheck',
-        '--module',
-        'node16',
-        '--lib',
-        'es2022,dom',
-        'typed.mts',
-        'mixed.mts',
-      ),
-      tool('tsc', '--strict', '--skipDefaultLibCheck', '--module', 'commonjs', 'required.ts'),
-      tool('jest', '--no-cache', '--config', '{"fakeTimers":{"enableGlobally":true}}'),
-    ])
-    await run(process.execPath, ['required.js'], { cwd: folder })
+  await using temporary = await mkdtempDisposable(join(tmpdir(), 'leat-package-'))
+  const folder = temporary.path
+  const packed = await run('npm', ['pack', '--silent', '--ignore-scripts', '--pack-destination', folder], { cwd: home })
+  await writeFile(join(folder, 'package.json'), '{}') // or npm would use the package.json of a parent folder
+  await run('npm', ['install', '--offline', '--no-audit', '--no-fund', `./${packed.stdout.trim()}`], { cwd: folder })
+  const files = { 'typed.mts': typed, 'required.ts': required, 'mixed.mts': mixed, 'copies.test.js': jestTest(broker.url) }
+  await Promise.all(Object.entries(files).map(([name, text]) => writeFile(join(folder, name), text)))
+  const tool = (name: string, ...flags: string[]) => run(join(home, 'node_modules/.bin', name), flags, { cwd: folder })
+  await Promise.all([
+    tool('tsc', '--noEmit', '--strict', '--skipLibCheck', '--module', 'node16', '--lib', 'es2022,dom', 'typed.mts', 'mixed.mts'),
+    tool('tsc', '--strict', '--skipDefaultLibCheck', '--module', 'commonjs', 'required.ts'),
+    // TypeScript 5 resolves CommonJS in this way by default, which ignores the package's exports.
+    tool(
+      'tsc6',
+      ...'--noEmit --skipLibCheck --module commonjs --moduleResolution node10 --ignoreDeprecations 6.0 required.ts'.split(' '),
+    ),
+    tool('jest', '--no-cache', '--config', '{"fakeTimers":{"enableGlobally":true}}'),
+  ])
+  await run(process.execPath, ['required.js'], { cwd: folder })
 
-    const [, program = ''] = /```js\n(.*?)```/s.exec(await readFile(join(home, 'README.md'), 'utf8')) ?? []
-    await writeFile(join(folder, 'first.mjs'), program.replaceAll('http://127.0.0.1:8080', broker.url))
-    const first = spawn(process.execPath, ['first.mjs'], { cwd: folder, stdio: ['ignore', 'pipe', 'inherit'] })
-    const exit = new Promise((resolve) => first.once('exit', resolve))
-    let out = ''
-    first.stdout.on('data', (data) => {
-      out += data
-    })
-    await until(() => out.includes('4711') || first.exitCode !== null)
-    first.kill('SIGINT')
-    assert.equal(await exit, 0)
-    assert.match(out, /4711/)
-  } finally {
-    await rm(folder, { recursive: true })
-  }
+  const [, program = ''] = /```js\n(.*?)```/s.exec(await readFile(join(home, 'README.md'), 'utf8')) ?? []
+  await writeFile(join(folder, 'first.mjs'), program.replaceAll('http://127.0.0.1:8080', broker.url))
+  const first = spawn(process.execPath, ['first.mjs'], { cwd: folder, stdio: ['ignore', 'pipe', 'inherit'] })
+  const exit = new Promise((resolve) => first.once('exit', resolve))
+  let out = ''
+  first.stdout.on('data', (data) => {
+    out += data
+  })
+  await until(() => out.includes('4711') || first.exitCode !== null)
+  first.kill('SIGINT')
+  assert.equal(await exit, 0)
+  assert.match(out, /4711/)
 })

@@ -42,15 +42,13 @@ test('a read whose connections all break gives up, although other requests succe
 })
 
 const behindProxy = (url: string) => `
-const { EnvHttpProxyAgent, setGlobalDispatcher } = require('undici')
-setGlobalDispatcher(new EnvHttpProxyAgent())
 const leat = new (require('../cjs/index.js').Client)('${url}', { warn: (text) => process.exit(console.error(text) ?? 1) })
 const stop = new AbortController()
 leat.publish('proxied', 'arrived').then(() =>
   leat.consume('proxied', ({ payload }) => stop.abort(console.log(payload)), { signal: stop.signal }))
 `
 
-test('the global dispatcher of undici leads requests and WebSockets through a proxy', async (t) => {
+test("Node.js's own setting, or undici's global dispatcher, leads requests and WebSockets through a proxy", async (t) => {
   await quiet().declare('proxied')
   const unserved = createTcpServer((socket) => socket.destroy())
   const url = `http://127.0.0.1:${await listen(unserved)}`
@@ -65,8 +63,14 @@ test('the global dispatcher of undici leads requests and WebSockets through a pr
   t.after(() => [unserved.close(), server.close()])
   const proxy = `http://127.0.0.1:${await listen(server)}`
   const options = { cwd: import.meta.dirname, env: { ...process.env, http_proxy: proxy, no_proxy: '', NO_PROXY: '' } }
-  const { stdout } = await promisify(execFile)(process.execPath, ['-e', behindProxy(url)], options)
-  assert.equal(stdout, 'arrived\n')
+  const withUndici = "const undici = require('undici'); undici.setGlobalDispatcher(new undici.EnvHttpProxyAgent())"
+  for (const flags of [
+    ['--use-env-proxy', '-e', behindProxy(url)],
+    ['-e', withUndici + behindProxy(url)],
+  ]) {
+    const { stdout } = await promisify(execFile)(process.execPath, flags, options)
+    assert.equal(stdout, 'arrived\n')
+  }
 })
 
 test("a proxy's size limit is named", async (t) => {

@@ -172,8 +172,7 @@ test('publishTx stores the same message as publish, or none', async (t) => {
 
     const job = await broker.publish('jobs', 1)
     await broker.drain('jobs', () => broker.client.publishTx(db, 'results', 'effect'))
-    const automatic = 'getBuiltinModule' in process
-    assert.deepEqual((await broker.published('results')).at(-1)?.causedBy, automatic ? [job] : undefined)
+    assert.deepEqual((await broker.published('results')).at(-1)?.causedBy, [job])
     await assert.rejects(broker.client.publishTx(new pg.Pool(), 'results', 1), /pool/)
     await assert.rejects(broker.client.publishTx(db, 'results', 1, { delay: '5000' }), /with a unit/)
     for (const ttl of ['-5m', '1M']) {
