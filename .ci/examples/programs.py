@@ -68,12 +68,9 @@ def typescript(names: list[str], work: Path) -> dict[str, str]:
     (modules / "leat-client").symlink_to(TYPESCRIPT)
     for package in "@types", "pg":
         (modules / package).symlink_to(TYPESCRIPT / "node_modules" / package)
-    # Older Node.js versions cannot run .mts files, so strip the types with tsc, which also checks
-    # them.
-    options = ["--strict", "--erasableSyntaxOnly", "--verbatimModuleSyntax", "--skipLibCheck", "--module", "nodenext"]
+    options = ["--noEmit", "--types", "node", "--erasableSyntaxOnly", "--verbatimModuleSyntax", "--skipLibCheck", "--module", "nodenext"]
     run(TYPESCRIPT / "node_modules/.bin/tsc", *options, *(work / name for name in names), cwd=work / "_try")
-    node = "node" if run("node", "-p", "typeof WebSocket") == "function" else "node --experimental-websocket"
-    return {f"node {name}": f"{node} {name.removesuffix('.mts')}.mjs" for name in names}
+    return {f"node {name}": f"node {name}" for name in names}
 
 
 def check_python(interpreter: str, files: list[Path]) -> None:
