@@ -18,9 +18,8 @@ import (
 const stringPayloadHeader = "leat-text"
 
 // Encode returns a message with a value as its payload. A []byte is stored as it is, and so is a string if the
-// content type is not JSON. Anything else becomes JSON, as with encoding/json, except that HTML is not escaped, invalid
-// UTF-8 is an error, and the keys of a map may also be floats, or strings and integers in an interface. An empty
-// content type is the default.
+// content type is not JSON. Anything else becomes JSON, as with encoding/json, except that HTML is not escaped, and
+// invalid UTF-8 is an error. An empty content type is the default.
 func Encode(value any, contentType string) (api.Message, error) {
 	m := api.Message{ContentType: contentType}
 	if data, ok := value.([]byte); ok {
@@ -35,7 +34,7 @@ func Encode(value any, contentType string) (api.Message, error) {
 		m.Headers = []byte(`{"` + stringPayloadHeader + `":true}`)
 		return m, nil
 	}
-	data, err := marshalPayload(value)
+	data, err := jsonv2.Marshal(value, payloadOptions)
 	if err != nil {
 		return api.Message{}, fmt.Errorf("encode payload: %w", err)
 	}
@@ -43,51 +42,8 @@ func Encode(value any, contentType string) (api.Message, error) {
 	return m, nil
 }
 
-// marshalPayload uses encoding/json itself, as Decode does. Before Go 1.27, jsonv2 differs from it even with the options of v1,
-// for example in json.Number. But only jsonv2 reports invalid UTF-8, so it checks the values that may have some.
-func marshalPayload(value any) ([]byte, error) {
-	var text bytes.Buffer
-	encoder := json.NewEncoder(&text)
-	encoder.SetEscapeHTML(false)
-	err := encoder.Encode(value)
-	if _, ok := errors.AsType[*json.UnsupportedTypeError](err); ok {
-		return marshalFurtherTypes(value)
-	}
-	if err != nil {
-		return nil, err
-	}
-	data := bytes.TrimSuffix(text.Bytes(), []byte("\n"))
-	if !mayHideInvalidUTF8(data) {
-		return data, nil
-	}
-	return data, jsonv2.MarshalWrite(io.Discard, value, json.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false))
-}
-
-// marshalFurtherTypes encodes what encoding/json accepts only from Go 1.27 on, such as a map[float64]T or a map[any]any.
-func marshalFurtherTypes(value any) ([]byte, error) {
-	data, err := jsonv2.Marshal(value, json.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false), jsontext.EscapeForHTML(false),
-		jsonv2.WithMarshalers(numbersAsNumbers))
-	if refusal, ok := errors.AsType[*json.UnsupportedTypeError](err); ok { // callers may test for the error types of encoding/json
-		return nil, &json.UnsupportedTypeError{Type: refusal.Type}
-	}
-	return data, err
-}
-
-// numbersAsNumbers keeps jsonv2 from taking a json.Number for a string.
-var numbersAsNumbers = jsonv2.MarshalToFunc(func(to *jsontext.Encoder, n json.Number) error {
-	return json.Number(n).MarshalJSONTo(to)
-})
-
-// mayHideInvalidUTF8 looks for what encoding/json makes of invalid text. It writes U+FFFD in a string, and copies the invalid bytes
-// and unpaired surrogates of raw JSON.
-func mayHideInvalidUTF8(data []byte) bool {
-	for _, sign := range []string{"\uFFFD", `\ufffd`, `\ud`, `\uD`} {
-		if bytes.Contains(data, []byte(sign)) {
-			return true
-		}
-	}
-	return !utf8.Valid(data)
-}
+// payloadOptions are those of encoding/json, which Decode uses, with the two exceptions that Encode names.
+var payloadOptions = jsonv2.JoinOptions(json.DefaultOptionsV1(), jsontext.EscapeForHTML(false), jsontext.AllowInvalidUTF8(false))
 
 // Decode unmarshals a message's payload into the given pointer, reversing Encode. A *[]byte receives the raw payload. A
 // *any receives a string, bytes, or a JSON value whose numbers are json.Number. If a handler returns Decode's error,

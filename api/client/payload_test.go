@@ -151,7 +151,6 @@ func jsonValue(t require.TestingT, data []byte) (value any) {
 	return value
 }
 
-// Before Go 1.27, encoding/json refuses these keys.
 func TestEncodeTakesFurtherMapKeys(t *testing.T) {
 	t.Parallel()
 	type report struct {

@@ -120,14 +120,7 @@ var encoders = sync.Pool{New: func() any {
 		jsontext.AllowInvalidUTF8(true), // invalid UTF-8 is written as U+FFFD instead of causing an error
 		stdjson.OmitEmptyWithLegacySemantics(true),
 		json.Deterministic(true),
-		json.WithMarshalers(json.JoinMarshalers(
-			json.MarshalToFunc(raw), json.MarshalToFunc(binary), json.MarshalToFunc(events), json.MarshalToFunc(marshalNumber),
-		)),
+		json.WithMarshalers(json.JoinMarshalers(json.MarshalToFunc(raw), json.MarshalToFunc(binary), json.MarshalToFunc(events))),
 	)
 	return e
 }}
-
-// marshalNumber writes a number as encoding/json does. Before Go 1.27, the JSON library takes this type for a string.
-func marshalNumber(to *jsontext.Encoder, n stdjson.Number) error {
-	return stdjson.Number(n).MarshalJSONTo(to)
-}

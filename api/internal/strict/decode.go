@@ -1,7 +1,6 @@
 package strict
 
 import (
-	stdjson "encoding/json"
 	"encoding/json/jsontext"
 	"encoding/json/v2"
 	"errors"
@@ -80,12 +79,11 @@ func decode(data []byte, v any, with json.Options) (at jsontext.Pointer, err err
 	return "", err
 }
 
-// rawMessageOptions turn off the caller's unmarshal hooks. Go 1.27 makes RawMessage and jsontext.Value one type, for which
-// unmarshalRawMessage would otherwise recurse forever.
+// rawMessageOptions turn off the caller's unmarshal hooks, or unmarshalRawMessage would call itself forever.
 var rawMessageOptions = json.JoinOptions(Any, json.WithUnmarshalers(nil))
 
-func unmarshalRawMessage(from *jsontext.Decoder, into *stdjson.RawMessage) error {
-	return json.UnmarshalDecode(from, (*jsontext.Value)(into), rawMessageOptions)
+func unmarshalRawMessage(from *jsontext.Decoder, into *jsontext.Value) error {
+	return json.UnmarshalDecode(from, into, rawMessageOptions)
 }
 
 var errNull = errors.New("must not contain null")
