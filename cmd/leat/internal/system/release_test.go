@@ -17,7 +17,7 @@ import (
 // smallProgram holds the source files of a tiny stand-in for leat, because compiling the real program without the race
 // detector would take too long.
 var smallProgram = map[string]string{
-	"go.mod":           "module leat\n\ngo 1.26.0\n",
+	"go.mod":           "module leat\n\ngo 1.27.0\n",
 	"cmd/leat/main.go": "package main\n\nvar version string\n\nfunc main() { println(version) }\n",
 	"cmd/leat/internal/cli/manual_test.go": `package cli
 
