@@ -6,7 +6,7 @@ import (
 	"regexp/syntax"
 	"time"
 
-	"github.com/dlclark/regexp2"
+	"github.com/dlclark/regexp2/v2"
 
 	"leat/commands/internal/check"
 )
@@ -34,7 +34,7 @@ func Compile(text string) (Pattern, error) {
 			return linear.MatchString, nil
 		}
 	}
-	backtracking, err := regexp2.Compile(text, regexp2.None)
+	backtracking, err := regexp2.Compile(text)
 	if err != nil {
 		return matchNothing, fmt.Errorf("must be a regular expression: %w", err)
 	}

@@ -33,9 +33,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// natsServer is the NATS server that TestMirrorsKilled runs. It is pinned to an older version, because the latest ones
-// need a newer Go.
-const natsServer = "github.com/nats-io/nats-server/v2@v2.14.10"
+// natsServer is the NATS server that TestMirrorsKilled runs.
+const natsServer = "github.com/nats-io/nats-server/v2@v2.15.4"
 
 // natsProgram installs natsServer in the checkout's bin, once for all tests, and returns its path.
 var natsProgram = sync.OnceValues(func() (string, error) {
