@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import codecs
 import dataclasses
+import functools
 import inspect
+import json
 from collections.abc import Callable
+from contextlib import suppress
+from types import UnionType
 from typing import Any, Protocol
 
+from leat._annotations import form_of, is_annotation, validator_of
 from leat._errors import Nack, reason
+from leat._forms import Digits, Exact, reachable
 from leat._message import Message
 from leat._payload import PayloadError
 
@@ -19,33 +25,52 @@ class TypeAdapter(Protocol):
     def validate_json(self, data: bytes, /) -> Any: ...
 
 
-Decoder = Callable[..., Any] | TypeAdapter
-"""a pydantic model or TypeAdapter, a dataclass, or a function of the payload"""
+Decoder = Callable[..., Any] | TypeAdapter | UnionType
+"""a dataclass or another annotation, a pydantic model or TypeAdapter, or a function of the payload"""
 
 
 def converter(decode: Decoder, ignore_unknown: bool = True) -> Callable[[Any, bytes], Any]:
-    """Returns a function of a value and its JSON that applies a decoder. Raises TypeError if decode is none.
+    """Returns a function of a value and its JSON that applies a decoder. Raises TypeError if decode cannot work.
 
     :param ignore_unknown: whether a plain dataclass ignores fields that it does not declare.
     """
     # pydantic gets the JSON, because a strict model takes a string for a time or a UUID only from there.
-    for method in "model_validate_json", "validate_json", "parse_raw":  # the last one is of pydantic 1
-        if validate := getattr(decode, method, None):
-            return lambda _, text: validate(text.removeprefix(codecs.BOM_UTF8))
+    if validate := validator_of(decode):
+        return lambda _, text: validate(text.removeprefix(codecs.BOM_UTF8))
+    if is_annotation(decode):
+        with suppress(TypeError):  # the metadata of an Annotated may have no hash. A refusal comes again below
+            return _cached(decode, ignore_unknown)
+        return _restoring(decode, ignore_unknown)
     if not callable(decode) or inspect.iscoroutinefunction(decode):
-        raise TypeError("decode must be a pydantic model, a dataclass, or a plain function that takes the payload")
-    if isinstance(decode, type) and dataclasses.is_dataclass(decode):
-        parameters = inspect.signature(decode).parameters
-        # pydantic has its own rule for unknown fields, and its signatures show either a field's name or its alias.
-        of_pydantic = hasattr(decode, "__pydantic_validator__") or hasattr(decode, "__pydantic_model__")
-        if of_pydantic or any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values()):
-            return lambda value, _: decode(**value)
-        if not ignore_unknown:
-            derived = {field.name for field in dataclasses.fields(decode)} - parameters.keys()
-            return lambda value, _: decode(**{name: item for name, item in {**value}.items() if name not in derived})
-        # A newer publisher may send more fields.
-        return lambda value, _: decode(**{name: item for name, item in {**value}.items() if name in parameters})
+        raise TypeError("decode must be a dataclass, a pydantic model, or a plain function that takes the payload")
     return lambda value, _: decode(value)
+
+
+def _restoring(annotation: Any, ignore_unknown: bool) -> Callable[[Any, bytes], Any]:
+    form = form_of(annotation, ignore_unknown)
+    has_decimals = any(isinstance(part, Exact) for part in reachable(form))
+
+    def restore(value: Any, text: bytes) -> Any:
+        if has_decimals and type(value) in (dict, list, float):
+            return form.convert(*_with_digits(text))
+        return form.convert(value, {})
+
+    return restore
+
+
+_cached: Callable[[Any, bool], Callable[[Any, bytes], Any]] = functools.lru_cache(maxsize=1024)(_restoring)
+
+
+def _with_digits(text: bytes) -> tuple[Any, Digits]:
+    """Decodes JSON, and keeps the digits that its floats have lost."""
+    digits: Digits = {}
+
+    def number(written: str) -> float:
+        value = float(written)
+        digits[id(value)] = written
+        return value
+
+    return json.loads(text, parse_float=number), digits
 
 
 def decoding(decode: Decoder) -> Callable[[Message], Message]:

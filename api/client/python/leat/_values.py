@@ -77,7 +77,7 @@ def moment(name: str, value: datetime | None) -> str | None:
 
 
 def jsonable(value: Any) -> Any:
-    """Converts a value that the json module cannot serialize."""
+    """Converts a value that the json module cannot serialize. leat._annotations has the way back for each type."""
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     match value:
@@ -86,7 +86,7 @@ def jsonable(value: Any) -> Any:
         case date() | time():
             return value.isoformat()
         case timedelta():  # ISO 8601, which the broker reads too
-            length = f"{abs(value).total_seconds():.6f}".rstrip("0").rstrip(".")
+            length = f"{abs(value) // timedelta(seconds=1)}.{abs(value).microseconds:06}".rstrip("0").rstrip(".")
             return f"-PT{length}S" if value < timedelta() else f"PT{length}S"
         case Enum():
             return value.value
@@ -96,6 +96,14 @@ def jsonable(value: Any) -> Any:
     if hasattr(type(value), "__fields__") and hasattr(type(value), "json"):
         return json.loads(value.json(by_alias=True))
     raise TypeError(f"a {type(value).__name__} cannot be sent as JSON: convert it to a dict, a list, a str or a number")
+
+
+def timedelta_of(text: str) -> timedelta:
+    """Reads what jsonable makes of a timedelta, to the microsecond, or else any duration that the broker reads."""
+    if own := re.fullmatch(r"(-?)PT([0-9]+)(\.[0-9]+)?S", text):
+        length = timedelta(seconds=int(own[2])) + timedelta(seconds=float(own[3] or 0))
+        return -length if own[1] else length
+    return timedelta(seconds=seconds("a timedelta", text))
 
 
 def with_json_keys(value: Any) -> Any:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
+from functools import partial
 from typing import Any
 
 import psycopg
@@ -56,20 +58,51 @@ def test_kinds_of_decoders() -> None:
             message({}, decode=wrong)  # type: ignore[arg-type]
 
 
-def test_a_dataclass_ignores_unknown_fields_and_converts_nothing() -> None:
-    @dataclass
-    class Invoice:
-        total: Decimal
-        currency: str = field(init=False, default="EUR")
+@dataclass
+class Invoice:
+    total: Decimal
+    orders: list[Order] = field(default_factory=list)
 
-    sent, as_text = Invoice(Decimal("1.10")), Invoice("1.10")  # type: ignore[arg-type]
-    assert message(sent, decode=Invoice).payload == as_text
-    newer = {"total": "1.10", "due": "tomorrow"}
-    assert message(newer, decode=Invoice).payload == as_text
-    assert message(newer, decode=pydantic.TypeAdapter(Invoice)).payload == sent
-    for wrong, why in ({"due": "tomorrow"}, "missing 1 required"), (["total"], "not a mapping"):
-        with pytest.raises(leat.PayloadError, match=why):
-            message(wrong, decode=Invoice)
+
+def test_every_reader_restores_a_dataclass_or_refuses_it_at_the_start(kit: Broker, name: str) -> None:
+    @dataclass
+    class Ambiguous:
+        total: Decimal | str
+
+    client, stream, sent = kit.client, name + ".stream", Invoice(Decimal("19.90"), [ORDER])
+    client.declare(name)
+    client.declare(stream, kind="stream", policy={"versioned": True})
+    client.publish(name, sent)
+    client.publish(name, sent)
+    client.append(stream, "ann", sent, expected_version=0)
+    got: list[object] = []
+
+    def take(*given: Any) -> None:
+        got.append((given[-1][0] if isinstance(given[-1], list) else given[-1]).payload)
+        raise leat.Stop
+
+    def decide(history: leat.History) -> list[Any]:
+        got.append(history.messages[0].payload)
+        return []
+
+    def connect() -> Any:
+        return psycopg.connect(kit.database_url)
+
+    readers: list[Callable[..., object]] = [
+        partial(client.consume, name, take, prefetch=1),
+        partial(client.consume_batches, name, take),
+        partial(client.subscribe, stream, take, start="earliest"),
+        partial(client.subscribe_batches, stream, take, start="earliest"),
+        partial(client.project, stream, "one", take, connect=connect),
+        partial(client.project_batches, stream, "many", take, connect=connect),
+        lambda decode: got.append(client.load(stream, "ann", decode=decode).messages[0].payload),
+        partial(client.update, stream, "ann", decide),
+    ]
+    for read in readers:
+        with pytest.raises(TypeError, match="cannot fill Ambiguous.total"):
+            read(decode=Ambiguous)
+        read(decode=Invoice)
+    assert got == [sent] * len(readers)
 
 
 def test_a_model_is_a_payload_everywhere(kit: Broker, name: str) -> None:
