@@ -40,14 +40,15 @@ type ArchivedMessage struct {
 
 // Erasure is the result of an EraseRequest, or its progress.
 type Erasure struct {
-	Messages int64           `json:"messages" doc:"published messages whose payloads and headers are gone; for a dry run, messages that would be erased"`
-	Archived int64           `json:"archived,omitempty" doc:"further messages that only an archive has: those of the request, or else those of the continuous archive"`
-	Purged   int64           `json:"purged" doc:"messages that were removed from queues, copies included"`
-	Next     domain.Position `json:"next" doc:"messages before this position of the log are done"`
-	End      domain.Position `json:"end" doc:"last position of the log when the request came; later messages stay"`
-	Finished bool            `json:"finished" doc:"false: the request still runs"`
-	Remains  *Remains        `json:"remains,omitempty" doc:"what the erasure could not reach, or a dry run could not count; absent until it has finished"`
-	Effects  *ErasureEffects `json:"effects,omitempty" doc:"of a dry run, or with withEffects: the messages that the selected ones have caused; absent until it has finished, and if there are none"`
+	Messages  int64           `json:"messages" doc:"published messages whose payloads and headers are gone; for a dry run, messages that would be erased"`
+	Snapshots int64           `json:"snapshots,omitempty" doc:"how many of these messages are snapshots of entities that contain others; absent until it has finished"`
+	Archived  int64           `json:"archived,omitempty" doc:"further messages that only an archive has: those of the request, or else those of the continuous archive"`
+	Purged    int64           `json:"purged" doc:"messages that were removed from queues, copies included"`
+	Next      domain.Position `json:"next" doc:"messages before this position of the log are done"`
+	End       domain.Position `json:"end" doc:"last position of the log when the request came; later messages stay"`
+	Finished  bool            `json:"finished" doc:"false: the request still runs"`
+	Remains   *Remains        `json:"remains,omitempty" doc:"what the erasure could not reach, or a dry run could not count; absent until it has finished"`
+	Effects   *ErasureEffects `json:"effects,omitempty" doc:"of a dry run, or with withEffects: the messages that the selected ones have caused; absent until it has finished, and if there are none"`
 }
 
 // ErasureEffects are the messages caused, directly or indirectly, by those selected for erasure. Already erased ones

@@ -22,6 +22,8 @@ type KeyPage struct {
 	SnapshotValid bool        `json:"snapshotValid,omitempty" doc:"with snapshot: true if the messages follow it; otherwise it is outdated, and they begin with the oldest"`
 	Appended      []Published `json:"appended,omitempty" doc:"with dedupId: the result of that append, if it was stored within the dedupWindow"`
 
+	PartlyErased bool `json:"partlyErased,omitempty" doc:"true if some events of the key were erased, so that its history is incomplete. A key that was erased whole begins anew. With snapshot, this covers all versions, and otherwise those of the page"`
+
 	BeforeGap bool `json:"beforeGap,omitempty" doc:"true if the stream has lost messages in a gap of the log after the last message of the key, so the key may have had later versions"`
 
 	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"with asOf: a note with the reason undated if version is only an upper bound, because its message is gone"`

@@ -41,9 +41,6 @@ begin
         when 'alter_channel' then
             patch := (c -> 'policy') || coalesce(c -> 'amqp', '{}');
             messages := leat_core.dropped_by(leat_core.live_channel(name), patch);
-            if patch @> '{"versioned": true}' then
-                warning := leat_core.late_versions_warning(leat_core.live_channel(name));
-            end if;
             channel := leat_core.alter_channel(name, patch, actor, c -> 'if');
             if patch @> '{"circuit": false}' and exists (select from leat.views_alive) then
                 warning := leat_core.open_circuits_warning(channel.id);

@@ -57,13 +57,14 @@ type EraseRequest struct {
 
 // Erasure says what an erasure has done so far.
 type Erasure struct {
-	Messages int64           // published messages whose payloads and headers are gone; in a dry run, messages that would be erased
-	Archived int64           // additional messages from EraseRequest.Archived that are no longer in the log
-	Purged   int64           // messages that were removed from queues, copies included
-	Next     domain.Position // messages before this position are done
-	End      domain.Position // the erasure ends here: later messages stay
-	Remains  *Remains        // nil until the erasure has finished, and in a dry run
-	Effects  *ErasureEffects // only for a dry run or WithEffects; nil until the erasure has finished, or if there are none
+	Messages  int64           // published messages whose payloads and headers are gone; in a dry run, messages that would be erased
+	Snapshots int64           // how many of the Messages are snapshots that contain others; 0 until the erasure has finished
+	Archived  int64           // additional messages from EraseRequest.Archived that are no longer in the log
+	Purged    int64           // messages that were removed from queues, copies included
+	Next      domain.Position // messages before this position are done
+	End       domain.Position // the erasure ends here: later messages stay
+	Remains   *Remains        // nil until the erasure has finished, and in a dry run
+	Effects   *ErasureEffects // only for a dry run or WithEffects; nil until the erasure has finished, or if there are none
 }
 
 // Finished reports whether everything up to the end is done.
@@ -99,8 +100,9 @@ const (
 )
 
 // Erase permanently removes the contents of messages: their payloads, headers, routing keys, and any other data from
-// them in the log and the read models. This covers their copies in all queues and streams. Their events stay in the
-// log, and a message.erased event records who erased them. Messages published after the call are not affected. Unless
+// them in the log and the read models. This covers their copies in all queues and streams, and the snapshots of
+// entities that contain them. Their events stay in the
+// log, and a message.erased event records who erased them. Other messages published after the call are not affected. Unless
 // the request selects by IDs, Erase first waits for earlier writes to the log to finish, and fails with Busy if one is
 // still uncommitted after 5 seconds.
 //
@@ -152,6 +154,7 @@ type eraseJob struct {
 	pendingMessageIDs []domain.MessageID // messages found but not yet erased; they may no longer be in the log
 	pageSize          int
 	countedInDryRun   map[domain.MessageID]bool // messages that a dry run has already counted
+	snapshots         []domain.MessageID        // the counted messages that are snapshots of others; may repeat
 	archiveRequestID  int64                     // the id in leat.archive_erasures; 0: there is none
 	causedMessages    causedMessageSet
 	archived          archivedMessages
@@ -224,6 +227,7 @@ func (j *eraseJob) findAndEraseNext(ctx context.Context, after domain.Position) 
 		}
 	}
 	if last {
+		j.result.Snapshots = int64(len(union(j.snapshots, nil)))
 		if j.result.Effects, err = j.listEffects(ctx); err != nil {
 			return after, err
 		}
@@ -233,8 +237,8 @@ func (j *eraseJob) findAndEraseNext(ctx context.Context, after domain.Position) 
 	return searched, nil
 }
 
-// eraseFound erases the messages found so far, along with their corrected versions and any partial copies made by
-// forking a stream. A dry run only counts them.
+// eraseFound erases the messages found so far, along with their corrected versions, their snapshots, and any partial
+// copies made by forking a stream. A dry run only counts them.
 func (j *eraseJob) eraseFound(ctx context.Context, last bool) error {
 	s, err := j.findRelatedEvents(ctx, j.pendingMessageIDs, last)
 	if err != nil {
@@ -245,6 +249,11 @@ func (j *eraseJob) eraseFound(ctx context.Context, last bool) error {
 		return err
 	}
 	j.countArchivedOnly(s)
+	for _, id := range s.snapshots {
+		if erased[id] {
+			j.snapshots = append(j.snapshots, id)
+		}
+	}
 	if j.DryRun {
 		maps.Copy(j.countedInDryRun, erased)
 		j.result.Messages = int64(len(j.countedInDryRun))
@@ -283,6 +292,7 @@ func (j *eraseJob) erasePage(ctx context.Context, s *eraseEventSearch, n int) er
 		case err == nil:
 			j.pageSize = nextPageSize(j.pageSize, n, time.Since(p.blockingSince))
 			j.result.Messages += p.erased
+			j.snapshots = append(j.snapshots, p.lateSnapshots...)
 			j.addPage(p)
 			return j.reportProgress(ctx)
 		case !errors.Is(err, &domain.Error{Code: domain.Busy}) || time.Since(begin) > eraseLockRetryTimeout:

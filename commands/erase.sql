@@ -174,6 +174,39 @@ language sql stable set search_path = '' as $$
     select m.origin_id from parts p, leat_core.stream_messages(p.source, p.place, 1) m where m.stream_offset = p.place
 $$;
 
+-- Returns the messages in [low, high) that may be snapshots of these keys of a stream; erasure.Snapshot decides. They may be in
+-- any other channel, even if that has trimmed them or was deleted. The key index lacks the empty key, so its snapshots are found only
+-- while a versioned stream has them.
+create function leat_core.snapshot_candidates(stream integer, keys text[], low bigint, high bigint) returns table (id bigint, key text, payload bytea)
+language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
+declare
+    named        text[] := array_remove(keys, '');
+    member       constant bytea := 'asis"'; -- Go's client.Snapshot is encoded with Basis
+    search_range record;
+begin
+    for search_range in
+        select * from leat_core.index_ranges(array(select leat_core.key_term(k) from unnest(named) k), low, high) where named <> '{}'
+    loop
+        return query
+        select e.position, e.routing_key, e.payload
+        from leat.events e
+        where e.position between search_range.first and search_range.last and (search_range.positions is null or e.position = any (search_range.positions))
+          and e.kind = 'message.published' and e.routing_key = any (named) and e.channel_id <> stream and position(member in e.payload) > 0;
+    end loop;
+    if '' = any (keys) then
+        return query
+        select e.position, '', e.payload
+        from leat_core.closed_events(array(
+            select k.message_id
+            from leat.channels c
+            join leat.stream_keys k on k.channel_id = c.id and k.routing_key = ''
+            where c.versioned and c.id <> stream and k.message_id >= low and k.message_id < high
+            order by 1)) e
+        where position(member in e.payload) > 0;
+    end if;
+end
+$$;
+
 -- Returns the producer.advanced events in [low, high) that were written by the same publish requests as the given
 -- messages. To find them, it relies on two facts: the messages of one request share a timestamp, and the request writes
 -- its events before the next message of the stream.

@@ -30,6 +30,7 @@ type erasurePage struct {
 
 	expectedEditPositions []domain.Position // events that this erasure transaction will probably edit
 	redaction             *eventstore.Redaction
+	lateSnapshots         []domain.MessageID // added to the page after the batch's search
 
 	blockingSince     time.Time // when the transaction began to block publishers; zero if it only purged queues
 	plan              erasure.Plan
@@ -83,20 +84,21 @@ var errNewCorrectionOrFork = errors.New("a message was corrected or forked durin
 func (p *erasurePage) erase(ctx context.Context, tx pgx.Tx) error {
 	p.tx = tx
 	p.db = tx
-	var (
-		settled domain.Position
-		queued  bool
-	)
-	origins := p.subject.Origins()
-	err := p.run(ctx, stmt.NoRow(lockEraseSQL), stmt.OneRow(beginEraseSQL, nil, &settled, nil, nil), stmt.OneRow(isQueuedSQL, []any{origins}, &queued))
+	var settled domain.Position
+	err := p.run(ctx, stmt.NoRow(lockEraseSQL), stmt.OneRow(beginEraseSQL, nil, &settled, nil, nil))
 	if err != nil {
 		return err
 	}
-	if queued {
-		return p.run(ctx, stmt.NoRow(setLockTimeoutSQL, p.lockTimeout.Milliseconds()), stmt.OneRow(purgeErasedSQL, []any{origins, p.job.Actor}, &p.purged))
+	if queued, err := p.purgeIfQueued(ctx, p.subject.Origins()); err != nil || queued {
+		return err
 	}
 	if err := p.loadEvents(ctx); err != nil {
 		return err
+	}
+	if p.lateSnapshots != nil {
+		if queued, err := p.purgeIfQueued(ctx, p.lateSnapshots); err != nil || queued {
+			return err
+		}
 	}
 	if p.redaction, err = eventstore.BeginRedaction(ctx, tx, p.expectedEditPositions); err != nil {
 		return err
@@ -111,6 +113,14 @@ func (p *erasurePage) erase(ctx context.Context, tx pgx.Tx) error {
 	}
 	failures := async.ErasedFailures{Events: p.subject.Failures(), Dropped: dropped, RoutingKey: p.selectedKey(), Channels: p.job.channelIDs}
 	return failures.Recount(ctx, tx, func() error { return p.lockAndErase(ctx, keys, settled) })
+}
+
+// purgeIfQueued removes messages from their queues, and reports whether there were any.
+func (p *erasurePage) purgeIfQueued(ctx context.Context, origins []domain.MessageID) (queued bool, err error) {
+	if err := p.run(ctx, stmt.OneRow(isQueuedSQL, []any{origins}, &queued)); err != nil || !queued {
+		return false, err
+	}
+	return true, p.run(ctx, stmt.NoRow(setLockTimeoutSQL, p.lockTimeout.Milliseconds()), stmt.OneRow(purgeErasedSQL, []any{origins, p.job.Actor}, &p.purged))
 }
 
 func (p *erasurePage) run(ctx context.Context, statements ...stmt.Statement) error {
@@ -159,6 +169,9 @@ func (p *erasurePage) loadEvents(ctx context.Context) error {
 		return err
 	}
 	if err := p.readEventsAfter(ctx, p.eventSearch.searchedTo); err != nil {
+		return err
+	}
+	if err := p.addLateSnapshots(ctx); err != nil {
 		return err
 	}
 	relatives, err := p.correctionsAndForks(ctx) // the erasure lock prevents new stream forks from here on

@@ -22,11 +22,14 @@ type eraseEventSearch struct {
 	windows     []logWindow
 	isLastBatch bool // this is the last batch
 
-	// Messages still to erase. Corrected or forked copies come before their originals, because a retry can find such a
-	// copy only through its original.
+	// Messages still to erase. Corrections, forked copies and snapshots come before their originals, because a retry can
+	// find them only through those.
 	remainingMessageIDs []domain.MessageID
 	hasPayload          map[domain.MessageID]bool // messages that still have their payloads
 	messageCountByKey   map[erasure.Key]int       // number of messages to erase per key
+
+	snapshots            []domain.MessageID // the messages that were found as snapshots of others
+	searchedForSnapshots map[domain.MessageID]bool
 
 	publishAndCopyEvents, relatedEvents []wire.Event // publish and copy events, and other related events; without their data
 	eventsNamingProducers               []wire.Event // events that name the messages' producers; the first transaction pseudonymizes them all
@@ -61,6 +64,7 @@ func logWindows(ctx context.Context, db stmt.Querier) ([]logWindow, error) {
 // that matches the selection.
 func (j *eraseJob) findRelatedEvents(ctx context.Context, origins []domain.MessageID, last bool) (s *eraseEventSearch, err error) {
 	s = &eraseEventSearch{eraseReader: j.newReader(j.env.Pool, last), isLastBatch: last, hasPayload: map[domain.MessageID]bool{}, messageCountByKey: map[erasure.Key]int{}}
+	s.searchedForSnapshots = map[domain.MessageID]bool{}
 	if err := stmt.QueryRow(ctx, s.db, settledPositionSQL, nil, &s.searchedTo); err != nil {
 		return nil, err
 	}
@@ -70,7 +74,7 @@ func (j *eraseJob) findRelatedEvents(ctx context.Context, origins []domain.Messa
 	return s, s.searchWithRelatives(ctx, s.subject.Add(origins...))
 }
 
-// searchWithRelatives searches the log for the newly added messages, and for their corrections and forks.
+// searchWithRelatives searches the log for the newly added messages, and for their corrections, forks and snapshots.
 func (s *eraseEventSearch) searchWithRelatives(ctx context.Context, added []domain.MessageID) error {
 	for {
 		s.remainingMessageIDs = slices.Concat(added, s.remainingMessageIDs)
@@ -81,10 +85,20 @@ func (s *eraseEventSearch) searchWithRelatives(ctx context.Context, added []doma
 		if err != nil {
 			return err
 		}
-		if added = s.subject.Add(relatives...); added == nil {
+		snapshots, err := s.findSnapshots(ctx)
+		if err != nil {
+			return err
+		}
+		if added = s.subject.Add(slices.Concat(snapshots, relatives)...); added == nil {
 			break
 		}
 	}
+	// The selection may have matched a snapshot too, after its event.
+	s.snapshots = union(s.snapshots, nil)
+	s.remainingMessageIDs = slices.Concat(s.snapshots, slices.DeleteFunc(s.remainingMessageIDs, func(id domain.MessageID) bool {
+		_, isSnapshot := slices.BinarySearch(s.snapshots, id)
+		return isSnapshot
+	}))
 	clear(s.messageCountByKey)
 	for _, m := range s.subject.Messages() {
 		s.messageCountByKey[erasure.Key{Channel: m.Channel, Name: m.Key}]++

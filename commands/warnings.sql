@@ -27,13 +27,3 @@ language sql stable set search_path = '' set enable_seqscan = off as $$
         then 'Circuits are switched off, but some are still open, and keep blocking their keys. See leat circuit list and leat circuit close.'
         else '' end
 $$;
-
--- Returns the warning for making a channel versioned. It has to be called before the change.
-create function leat_core.late_versions_warning(channel leat.channels) returns text
-language sql stable set search_path = '' set enable_seqscan = off as $$
-    select coalesce((
-        select format('The stream''s retention has removed the messages before offset %s. Versions count only those that are left, '
-            'so a key that has lost messages shows no gap, and update decides on a part of its history.', s.first_offset)
-        from leat.streams s
-        where s.channel_id = channel.id and s.first_offset > 0 and not channel.versioned), '')
-$$;

@@ -18,6 +18,7 @@ func (p *KeyPage) explainGaps(f KeyFilter, trimmed int64, spent [][]int64, lost 
 	for _, version := range lost {
 		known = append(known, domain.KeyGap{From: version, To: version, Cause: domain.GapRetention, Lost: true})
 	}
+	var restarted int64 // the key began anew after this version
 	for _, row := range spent {
 		version := row[0]
 		highest := row[1]
@@ -27,11 +28,15 @@ func (p *KeyPage) explainGaps(f KeyFilter, trimmed int64, spent [][]int64, lost 
 		} else {
 			known = slices.Insert(known, 0, domain.KeyGap{From: 1, To: highest, Cause: domain.GapErasure})
 		}
-		if (version == 0 || version == highest) && p.First == highest+1 {
-			p.First = 1 // the key has started over, and its new history is complete
+		if version == 0 || version == highest {
+			restarted = max(restarted, highest)
+			if p.First == highest+1 {
+				p.First = 1 // its new history is complete
+			}
 		}
 	}
 	p.Gaps = p.missingVersionRanges(f, known)
+	p.PartlyErased = p.PartlyErased || slices.ContainsFunc(p.Gaps, func(g domain.KeyGap) bool { return g.Cause == domain.GapErasure && g.To > restarted })
 }
 
 // missingVersionRanges returns the version ranges within the page that have no message, each with its cause. The cause comes from the

@@ -43,6 +43,9 @@ type KeyPage struct {
 	Gaps []domain.KeyGap
 	// BeforeGap is set if the stream has lost messages in a gap of the log after the key's last one. Some may have been the key's.
 	BeforeGap bool
+	// PartlyErased is set if an event of the key was erased, but not all. The events from before an erasure of the whole key
+	// do not count. If the filter has a Snapshot, this covers the whole key, and otherwise the page.
+	PartlyErased bool
 	// Omitted says so if the filter has AsOf, and Version is only an upper bound.
 	Omitted []spec.Omission
 
@@ -120,6 +123,8 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 	page.Audited = audited.Bool
 	page.Basis = domain.Basis(basis).String()
 	page.BeforeGap = gap.Bool
+	// A snapshot that was made after an erasure lacks that event, even if retention has passed its version since.
+	page.PartlyErased = countsErasures(basis) || page.SnapshotValid && countsErasures(known)
 	switch {
 	case f.Backwards && last > page.First:
 		page.Next = last - 1
@@ -129,6 +134,9 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 	page.explainGaps(f, trimmed.Int64, spent, lost)
 	return page, nil
 }
+
+// countsErasures reports whether a basis, which may be nil, is that of a history with erased versions.
+func countsErasures(basis []int64) bool { return basis != nil && basis[2] > 0 }
 
 // KeyHead is a key with its last message, which is nil if retention has removed it.
 type KeyHead struct {

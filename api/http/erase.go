@@ -14,7 +14,8 @@ import (
 
 var eraseDoc = operation{
 	id: "erase", summary: "Permanently erase the content of messages",
-	description: "Erases payloads, headers, routing keys, dedup ids and failure reasons, with all copies in all queues and streams. A message that waits in a queue is removed from it. " +
+	description: "Erases payloads, headers, routing keys, dedup ids and failure reasons, with all copies in all queues and streams, and the snapshots that contain them. " +
+		"A message that waits in a queue is removed from it. " +
 		"The log keeps the events of the messages. A message.erased event names the user that erased them. Seals and " +
 		"proofs stay valid. In place of their payloads, the messages have the header leat-erased. Its value is the position of that event.\n\n" +
 		"If the request ends early, what it has erased stays erased. Repeat it for the rest. A broker with --archive then erases the messages there, also those that the log has dropped, and includes them in its result. Other archives are erased by leat archive.",
@@ -115,7 +116,7 @@ func (s *server) planArchiveErasure(ctx context.Context, req *commands.EraseRequ
 }
 
 func erasureOf(e commands.Erasure) api.Erasure {
-	wire := api.Erasure{Messages: e.Messages, Archived: e.Archived, Purged: e.Purged, Next: e.Next, End: e.End, Finished: e.Finished()}
+	wire := api.Erasure{Messages: e.Messages, Snapshots: e.Snapshots, Archived: e.Archived, Purged: e.Purged, Next: e.Next, End: e.End, Finished: e.Finished()}
 	if e.Remains != nil {
 		wire.Remains = &api.Remains{}
 		for _, place := range e.Remains.Places {

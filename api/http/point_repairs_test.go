@@ -196,23 +196,6 @@ func TestPausedReaderLosesOnlyItsOwnMessages(t *testing.T) {
 	require.Equal(t, domain.OffsetGone, readFrame[api.ErrorFrame](t, conn).Problem.Code)
 }
 
-func TestVersioningATrimmedStreamWarns(t *testing.T) {
-	t.Parallel()
-	s := setup(t)
-	s.declare("whole", `{"kind":"stream"}`)
-	s.declare("s", `{"kind":"stream","policy":{"retention":{"messages":1}}}`)
-	s.publish("s", keyed("a a"))
-	s.sql("select leat_core.trim_streams(100)")
-	version := func(stream string) string {
-		return read[api.Channel](s.must(200, "PATCH", "/v1/channels/"+stream, `{"policy":{"versioned":true,"retention":{"messages":0}}}`)).Warning
-	}
-	plan := s.must(200, "POST", "/v1/config/plan", "channels: {s: {kind: stream, policy: {versioned: true}}}")
-	require.Contains(t, string(plan.body), "before offset 1")
-	require.Contains(t, version("s"), "before offset 1")
-	require.Empty(t, version("s"), "it is versioned already")
-	require.Empty(t, version("whole"))
-}
-
 func TestFutureStartWarns(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

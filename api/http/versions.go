@@ -80,6 +80,7 @@ func (s *server) readStreamKey(c *call) error {
 	}
 	wire.Basis = page.Basis
 	wire.SnapshotValid = page.SnapshotValid
+	wire.PartlyErased = page.PartlyErased
 	wire.BeforeGap = page.BeforeGap
 	wire.Omitted = page.Omitted
 	if dedupID != "" { // look up the dedup id after reading the page, so that no append in the page is missed

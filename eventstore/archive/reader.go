@@ -2,24 +2,17 @@ package archive
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/binary"
-	"encoding/hex"
-	"encoding/json"
 	"slices"
 	"strings"
-	"time"
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/erase"
 	"leat/eventstore/archive/internal/eventdata"
-	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/writer"
 	"leat/eventstore/domain"
-	"leat/eventstore/wire"
 )
 
 // Reader looks up events in an archive, by the indexes of its files. It reads a file without a valid index as a whole, and
@@ -119,51 +112,12 @@ func (r *Reader) Compare(ctx context.Context, from Source) (c Comparison, err er
 // LogID returns the ID of the archived log, as a restore would find it. It is "" if the archive lacks the first channel,
 // because retention of 1.0.0 or earlier had dropped its declaration, or because only damaged files have the ID.
 func (r *Reader) LogID(ctx context.Context) (id domain.LogID, err error) {
-	ctx, skipped := SkipDamaged(ctx)
-	err = r.Read(ctx, func(s *Snapshot) error {
-		may := func(k *index.Keys) bool { return len(k.Settings) > 0 || skipped() != nil } // log.archived events have the ID too
-		return lookup.Each(s, lookup.Search{High: s.Last, May: may}, func(e *wire.Event) (bool, error) {
-			id = logIDIn(e, s.First == 1 && skipped() == nil)
-			return id == "", nil
-		})
+	ctx, _ = SkipDamaged(ctx)
+	err = r.Read(ctx, func(s *Snapshot) (err error) {
+		id, err = lookup.LogID(s)
+		return err
 	})
 	return id, err
-}
-
-// logIDIn returns the ID that an event records or implies, or "". complete means that the archive has the whole log, so its
-// first declaration is that of the first channel.
-func logIDIn(e *wire.Event, complete bool) domain.LogID {
-	type channel struct {
-		ID         domain.ChannelID `json:"id"`
-		DeclaredAt time.Time        `json:"declared_at"`
-	}
-	var data struct {
-		channel
-		Log   domain.LogID    `json:"log"`
-		Table string          `json:"table"`
-		Rows  json.RawMessage `json:"rows"`
-	}
-	if json.Unmarshal(e.Data, &data) != nil || data.Log != "" {
-		return data.Log
-	}
-	if complete && e.Kind == string(eventstore.ChannelDeclared) {
-		return derivedLogID(data.DeclaredAt)
-	}
-	var rows []channel
-	if e.Kind == string(eventstore.CatalogSnapshot) && data.Table == "channels" && json.Unmarshal(data.Rows, &rows) == nil {
-		for _, row := range rows {
-			if row.ID == 1 {
-				return derivedLogID(row.DeclaredAt)
-			}
-		}
-	}
-	return ""
-}
-
-// derivedLogID is leat_core.derived_log_id.
-func derivedLogID(firstDeclared time.Time) domain.LogID {
-	sum := sha256.Sum256(binary.BigEndian.AppendUint64(nil, uint64(firstDeclared.UnixMicro())))
-	return domain.LogID(hex.EncodeToString(sum[:8]))
 }
 
 func sharesChannel(ctx context.Context, from Source, declared map[int64]bool) (bool, error) {

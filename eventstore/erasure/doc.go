@@ -5,7 +5,7 @@
 // such place. Edits hold none of the erased values. The message.erased event records them, so that the log
 // (leat_core.apply_edits), an archive (Edit.Apply) and a restore all reach the same result.
 //
-// The package reads no database and no file. Reading order: subject.go, plan.go, schedules.go, deliveries.go, residues.go, sieve.go, edit.go, selection.go.
+// The package reads no database and no file. Reading order: subject.go, plan.go, schedules.go, deliveries.go, snapshots.go, residues.go, sieve.go, edit.go, selection.go.
 //
 // This package is not part of Leat's public API, and may change in any release.
 //
@@ -14,11 +14,12 @@
 // An erasure is one plan over the log and an archive. A dry run takes steps 1 to 3 with the same code, and prints the result.
 //
 //  1. Request. leat erase sends POST /v1/erase (api/http/erase.go), which calls commands.Broker.Erase.
-//  2. Select in the archive. archive.ErasurePlan has the matching messages, with their corrections, forks and effects
+//  2. Select in the archive. archive.ErasurePlan has the matching messages, with their corrections, forks, snapshots and effects
 //     (eventstore/archive/internal/erase/plan.go). The broker makes that plan for its continuous archive. For leat erase --archive,
 //     an archive.Eraser makes it, once it has checked the archive's owner, and cmd/leat/internal/brokerlog sends it along.
-//  3. Select in the log. The broker adds the log's matches (commands/erase.go) and their effects (commands/erase_effects.go), and
-//     feeds a Subject with all events about these messages (commands/erase_survey.go).
+//  3. Select in the log. The broker adds the log's matches (commands/erase.go), the snapshots that contain them
+//     (commands/erase_snapshots.go) and their effects (commands/erase_effects.go), and feeds a Subject with all events about these
+//     messages (commands/erase_survey.go).
 //  4. Erase in the log. Each transaction purges some messages from their queues, applies the Subject's Plan, and appends
 //     message.erased (commands/erase_page.go, eventstore/erase.sql). With a continuous archive, leat.archive_erasures keeps
 //     the request until step 6 has ended (commands/erase_archive.go).

@@ -231,7 +231,8 @@ $$;
 
 -- Returns the indexes of the messages whose basis is outdated. Such a message's writer has decided on a history that an
 -- erasure or a restore may have changed, or that belongs to another stream or log. The caller holds the stream's append
--- lock, which erasures take too. bases has the text of an array for each message, or null.
+-- lock, which erasures take too. bases has the text of an array for each message, or null. Those of snapshots are left to
+-- leat_core.is_outdated_snapshot.
 create function leat_core.outdated_bases(entry leat.channels, keys text[], bases text[], out outdated integer[])
 language plpgsql stable as $$ -- runs under its callers' settings
 declare
@@ -242,7 +243,7 @@ begin
     select b.* into now_ from leat_core.stream_basis(entry.id, entry.declared_at, entry.epoch) b;
     for n in 1 .. cardinality(bases) loop
         known := bases[n];
-        continue when known is null or (known[1], known[2], known[4]) = (now_.identity, now_.epoch, now_.mark);
+        continue when known is null or cardinality(known) > 4 or (known[1], known[2], known[4]) = (now_.identity, now_.epoch, now_.mark);
         -- Something has happened since the load, but usually to other keys, and this one still has every version.
         continue when known[:3] = array[now_.identity, now_.epoch, 0]
             and (select count(k.stream_offset) = max(k.version) from leat.stream_keys k where k.channel_id = entry.id and k.routing_key = keys[n]);
@@ -252,6 +253,30 @@ begin
             outdated := outdated || n;
         end if;
     end loop;
+end
+$$;
+
+-- Reports whether a snapshot that is about to be stored may contain an erased event. known has its basis, followed by its version.
+-- The lock makes an erasure's transaction wait for the snapshot, which it then finds. While such a transaction runs, all
+-- snapshots are refused: waiting for it with the append lock of their stream could deadlock.
+create function leat_core.is_outdated_snapshot(key text, known bigint[]) returns boolean
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    stream record;
+begin
+    if not pg_try_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1) then
+        return true;
+    elsif known[4] = (select b.mark from leat_core.stream_basis(null, null, null) b) then
+        return false;
+    end if;
+    select c.name, c.deleted_at into stream
+    from leat.channels c, leat_core.stream_basis(c.id, c.declared_at, c.epoch) b
+    where c.versioned and b.identity = known[1];
+    if not found or stream.deleted_at is not null then
+        return found;
+    end if;
+    -- Erasures among trimmed versions cannot be counted.
+    return (select not p.valid or p.trimmed > 0 from leat_core.key_page(stream.name, key, 9223372036854775807, false, 0, 1, known[5], known[:4]) p);
 end
 $$;
 

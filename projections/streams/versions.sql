@@ -56,6 +56,11 @@ begin
     end if;
     if bases is not null then
         stale := leat_core.outdated_bases(entry, keys, bases);
+        for n in 1 .. size loop
+            if cardinality(bases[n]::bigint[]) = 5 then
+                stale := stale || case when leat_core.is_outdated_snapshot(keys[n], bases[n]::bigint[]) then array[n] end;
+            end if;
+        end loop;
     end if;
     versions := array_fill(null::bigint, array[size]);
 
@@ -176,6 +181,7 @@ $$;
 
 -- Numbers the messages that a stream has when it becomes versioned. The caller keeps publishes out. Messages have
 -- versions already if the stream was versioned before, and that change was lost in a gap of the log. They keep them.
+-- Any other trimmed stream is refused, because its keys would show no gap for the messages that they have lost.
 create function leat_core.index_stream(channel integer, actor text) returns void
 language plpgsql set search_path = '' set work_mem = '64MB' set jit = off as $$
 declare
@@ -183,6 +189,12 @@ declare
 begin
     perform leat_core.need_read_committed('Versioning a stream');
     select s.first_offset into first from leat.streams s where s.channel_id = channel for update;
+    if first > 0 and not (exists (select from leat.log_gaps)
+        and exists (select from leat_core.logged_keys(channel, 9223372036854775807) k where k.version is not null))
+    then
+        raise exception 'cannot be switched on, because the stream has lost its messages before offset %, so update would decide on a part of a history. '
+            'Republish the whole history into a new versioned stream', first using errcode = 'LE003', column = 'versioned';
+    end if;
     insert into leat.stream_keys (channel_id, routing_key, version, stream_offset, message_id, origin_id, copied)
     select channel, m.routing_key, m.n + coalesce(max(m.version - m.n) over (partition by m.routing_key order by m.stream_offset), 0),
         m.stream_offset, m.message_id, m.origin_id, m.copied

@@ -135,8 +135,8 @@ func (c *publishColumns) add(n int, request int32, actor string, m *Message) {
 	if m.ExpectedVersion != nil {
 		setCell(&c.expectedVersions, n, i, pgtype.Int8{Int64: *m.ExpectedVersion, Valid: true})
 	}
-	if m.ExpectedBasis != "" {
-		setCell(&c.expectedBases, n, i, stmt.Text(basisArray(m.ExpectedBasis)))
+	if basis := m.basisArray(); basis != "" {
+		setCell(&c.expectedBases, n, i, stmt.Text(basis))
 	}
 	if actor != "" {
 		setCell(&c.actors, n, i, stmt.Text(actor))

@@ -1,6 +1,7 @@
 package publish
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore/domain"
+	"leat/eventstore/erasure"
 )
 
 const maxExpectedVersions = 1000
@@ -57,18 +59,40 @@ func (m *Message) checkExpectations(f *check.Faults, i int) {
 	}
 }
 
-// basisArray returns a valid basis as the text of an SQL array.
-func basisArray(basis string) string {
-	b := domain.ParseBasis(basis)
-	return fmt.Sprintf("{%d,%d,%d,%d}", b[0], b[1], b[2], b[3])
+// basisArray returns the basis that the write has to check as the text of an SQL array, or "". That of a snapshot is followed by
+// the snapshot's version; see leat_core.is_outdated_snapshot.
+func (m *Message) basisArray() string {
+	if m.ExpectedBasis != "" {
+		b := domain.ParseBasis(m.ExpectedBasis)
+		return fmt.Sprintf("{%d,%d,%d,%d}", b[0], b[1], b[2], b[3])
+	}
+	if s, ok := m.snapshot(); ok {
+		return fmt.Sprintf("{%d,%d,%d,%d,%d}", s.Basis[0], s.Basis[1], s.Basis[2], s.Basis[3], s.Version)
+	}
+	return ""
+}
+
+// snapshot reads a snapshot as the clients store it: with an expected version, and with the basis as the payload's last member.
+// So other messages need not be parsed.
+func (m *Message) snapshot() (_ erasure.Snapshot, ok bool) {
+	const maxBasisMember = 80
+	if m.ExpectedVersion == nil || !bytes.Contains(m.Payload[max(len(m.Payload)-maxBasisMember, 0):], []byte(`asis"`)) {
+		return erasure.Snapshot{}, false
+	}
+	return erasure.ParseSnapshot(m.Payload)
 }
 
 // conflictError returns the version conflict of message i. If the key is at the expected version, the basis has caused it.
 func (m *Message) conflictError(i int, key string, version int64) domain.Error {
 	e := versionConflictError(i, key, version)
-	if m.ExpectedBasis != "" && key == m.RoutingKey && version == *m.ExpectedVersion {
+	if m.ExpectedVersion == nil || key != m.RoutingKey || version != *m.ExpectedVersion {
+		return e
+	}
+	if m.ExpectedBasis != "" {
 		e.Field = "expectedBasis"
 		e.Message = fmt.Sprintf("is outdated: the history of the key %q may have changed since it was loaded", key)
+	} else if _, ok := m.snapshot(); ok {
+		e.Message = fmt.Sprintf("The snapshot of the key %q may contain an erased event. Load the key again, and make a new one.", key)
 	}
 	return e
 }

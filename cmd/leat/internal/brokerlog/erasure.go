@@ -140,6 +140,7 @@ func (a *Erasure) eraseInLog(ctx context.Context, request api.EraseRequest, reas
 		var more api.Erasure
 		more, err = a.log.eraseAll(ctx, surplus, reason)
 		result.Messages += more.Messages
+		result.Snapshots += more.Snapshots
 		result.Purged += more.Purged
 	}
 	result.Archived = max(result.Archived, lost)

@@ -135,6 +135,7 @@ func (l Log) eraseAll(ctx context.Context, all []domain.MessageID, reason string
 			return sum, err
 		}
 		one.Messages += sum.Messages
+		one.Snapshots += sum.Snapshots
 		one.Purged += sum.Purged
 		sum = one
 	}

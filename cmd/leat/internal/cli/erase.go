@@ -22,6 +22,7 @@ func eraseCommand(c *cli) *cobra.Command {
 			"The command counts the messages and asks first. Without a terminal it needs --yes. After an error, repeat it.\n" +
 			"At the end it lists what it could not reach. With --archive alone, it repeats the erasures that the archive records:\n" +
 			"do that after restoring a database backup.\n\n" +
+			"The snapshots that contain an erased event of a versioned stream are erased with it.\n" +
 			"Messages that were nacked together with an erased one lose their shared reason. Former schedules that match, or\n" +
 			"that published an erased message, lose their payloads.\n\n" +
 			"With --archive, the command also erases the messages that only the archive has, and keeps up to 1 GiB of its\n" +
@@ -94,6 +95,9 @@ func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 		n, err := run(counting)
 		if err == nil {
 			what := pluralize(n.Messages+n.Archived, "message")
+			if n.Snapshots > 0 {
+				what += " (" + pluralize(n.Snapshots, "snapshot") + " among them)"
+			}
 			if location := uncountedArchivePath(&n); location != "" {
 				what += ", and those that only " + location + " has"
 			}
@@ -150,6 +154,9 @@ func (c *call) showErasure(result api.Erasure, request api.EraseRequest, nothing
 		}
 		if result.Messages == 0 && result.Archived == 0 && uncountedArchivePath(&result) == "" {
 			t.row(nothing)
+		}
+		if result.Snapshots > 0 {
+			t.row("That includes " + pluralize(result.Snapshots, "snapshot") + " with their data")
 		}
 		if result.Archived > 0 {
 			t.row(fmt.Sprintf("%d more were only in the archive", result.Archived))

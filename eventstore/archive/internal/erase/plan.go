@@ -55,7 +55,8 @@ func (r *Selection) matchesKey(channel, key string) bool {
 }
 
 // ErasurePlan lists the messages that an erasure removes from an archive: the selected ones, their corrections (edited
-// dead letters), their partial copies in forked streams, and the effects of all these (the messages that they caused).
+// dead letters), their partial copies in forked streams, the snapshots that contain them, and the effects of all these (the
+// messages that they caused).
 type ErasurePlan struct {
 	Messages []PlannedMessage // published messages not yet erased, in ascending order
 	// Truncated means that the list of effects is incomplete. That can happen
@@ -127,10 +128,10 @@ func (plan *ErasurePlan) includes(id domain.MessageID) bool {
 }
 
 // extendSearchTo adds to the plan the matching messages between the end of its previous search and the position last. It then
-// collects again the selected messages' relatives (corrections, and partial copies in forked streams) and the messages
-// that they caused. For the IDs in the others parameter, it collects only relatives.
+// collects again the selected messages' relatives (corrections, partial copies in forked streams, and snapshots) and the
+// messages that they caused. For the IDs in the others parameter, it collects only relatives.
 func (plan *ErasurePlan) extendSearchTo(s *lookup.Snapshot, last domain.Position, others []domain.MessageID, list bool) error {
-	p := &planner{Snapshot: s, messagesByID: map[domain.MessageID]*PlannedMessage{}}
+	p := &planner{Snapshot: s, last: last, messagesByID: map[domain.MessageID]*PlannedMessage{}}
 	more, err := p.findMatchingOrigins(&plan.selection, plan.searchedTo+1, last)
 	if err != nil {
 		return err
@@ -162,6 +163,7 @@ func (plan *ErasurePlan) extendSearchTo(s *lookup.Snapshot, last domain.Position
 // planner uses the archive's indexes to find the messages of an ErasurePlan.
 type planner struct {
 	*lookup.Snapshot
+	last               domain.Position                      // where the erasure ends
 	messagesByID       map[domain.MessageID]*PlannedMessage // nil if the message is already erased or not in the archive
 	pendingCauseIDs    []domain.MessageID                   // messages and copies still to be searched for the messages that they caused
 	causedMessageCount int
@@ -201,7 +203,7 @@ func (p *planner) findMatchingOrigins(r *Selection, low, high domain.Position) (
 	return origins, err
 }
 
-// add adds published messages and their relatives: corrections and partial copies in forks.
+// add adds published messages and their relatives: corrections, partial copies in forks, and snapshots.
 func (p *planner) add(ids []domain.MessageID, effect bool) error {
 	for {
 		ids = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(ids))), func(id domain.MessageID) bool {
@@ -219,14 +221,16 @@ func (p *planner) add(ids []domain.MessageID, effect bool) error {
 }
 
 // addGeneration adds a sorted list of new messages to the plan, and returns those directly related to them by a
-// correction or a stream fork.
+// correction, a stream fork or a snapshot.
 func (p *planner) addGeneration(ids []domain.MessageID, effect bool) (relatives []domain.MessageID, err error) {
 	places := map[erasure.Place][]domain.Position{} // events by stream name and offset; several if the name was reused
+	events := entityEvents{}
 	arrive := func(e *wire.Event, i int) {
 		p.pendingCauseIDs = append(p.pendingCauseIDs, e.Messages[i])
 		if e.Offset != nil {
 			place := erasure.Place{Channel: e.Channel, Offset: int64(*e.Offset) + int64(i)}
 			places[place] = append(places[place], e.Position)
+			events.add(e, i)
 		}
 	}
 	for _, id := range ids {
@@ -260,7 +264,11 @@ func (p *planner) addGeneration(ids []domain.MessageID, effect bool) (relatives 
 		return relatives, err
 	}
 	parts, err := p.findForkCopies(places, domain.Position(ids[0]))
-	return append(relatives, parts...), err
+	if err != nil {
+		return nil, err
+	}
+	snapshots, err := p.findSnapshots(events, domain.Position(ids[0]))
+	return slices.Concat(relatives, parts, snapshots), err
 }
 
 // findForkCopies returns the partial copies that Durable Streams forks have made of the messages at the given offsets.

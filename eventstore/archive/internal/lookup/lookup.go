@@ -266,10 +266,11 @@ func (s *Snapshot) End() (domain.Position, time.Time, error) {
 
 // Channel is one incarnation of a channel name, from declaration to deletion, as far as the archive knows it.
 type Channel struct {
-	Kind     string          // "": unknown
-	Declared domain.Position // position of the channel's declaration; 0: unknown
-	Deleted  domain.Position // position of the channel's deletion; 0: it still exists at the end of the archive
-	Settings []*wire.Event   // its channel.declared and channel.altered events
+	Kind       string          // "": unknown
+	Declared   domain.Position // position of the channel's declaration; 0: unknown
+	DeclaredAt time.Time       // zero: unknown
+	Deleted    domain.Position // position of the channel's deletion; 0: it still exists at the end of the archive
+	Settings   []*wire.Event   // its channel.declared and channel.altered events
 
 	firstOffset *domain.Offset
 	name        string
@@ -308,6 +309,9 @@ func (s *Snapshot) findChannel(name string, at domain.Position) (*Channel, error
 		if e.Channel == name && e.Kind == string(eventstore.ChannelDeclared) {
 			c.Declared = e.Position
 			c.namedSince = e.Position
+			for _, at := range eventdata.DeclarationsOf(e) {
+				c.DeclaredAt = time.UnixMicro(at)
+			}
 		}
 		return c.Declared == 0, nil
 	})
@@ -351,6 +355,7 @@ func (s *Snapshot) fillFromCatalogSnapshot(c *Channel, at domain.Position) error
 			Rows  []struct {
 				Name, Kind string
 				Epoch      domain.Position
+				DeclaredAt time.Time `json:"declared_at"`
 			} `json:"rows"`
 		}
 		if e.Kind != string(eventstore.CatalogSnapshot) || json.Unmarshal(e.Data, &data) != nil || data.Table != "channels" {
@@ -362,6 +367,7 @@ func (s *Snapshot) fillFromCatalogSnapshot(c *Channel, at domain.Position) error
 		for _, row := range data.Rows {
 			if row.Name == c.name && row.Epoch <= at && row.Epoch >= c.namedSince {
 				c.Kind = row.Kind
+				c.DeclaredAt = row.DeclaredAt
 				c.namedSince = row.Epoch
 				asOf = data.AsOf
 			}
