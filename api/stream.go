@@ -129,7 +129,7 @@ type PointPage struct {
 
 // PointSpec declares a replication point.
 type PointSpec struct {
-	From       string          `json:"from,omitempty" doc:"where the point begins: earliest, latest (the default), an offset, or a time (RFC 3339)"`
+	From       string          `json:"from,omitempty" doc:"where the point begins: earliest (the default), latest, an offset, or a time (RFC 3339)"`
 	Epoch      domain.Position `json:"epoch,omitempty" doc:"epoch of the offset; the request is refused if the stream has another epoch now"`
 	Partitions int             `json:"partitions,omitempty" doc:"2 to 64 partitions make a consumer group, whose members share the stream by routing key. An existing point may have any multiple of this number; default 1"`
 	Match      *Match          `json:"match,omitempty" doc:"filter for all readers, with a pattern or headers as in a link. An existing point must have the same one; default: the filter that the point has, or none"`
@@ -143,6 +143,8 @@ type PointSpec struct {
 type PointStart struct {
 	From  string          `json:"from" doc:"new start offset: earliest, latest, an offset, or a time (RFC 3339)"`
 	Epoch domain.Position `json:"epoch,omitempty" doc:"epoch of the offset; the request is refused if the stream has another epoch now"`
+
+	KeepAhead bool `json:"keepAhead,omitempty" doc:"only with earliest: move the partitions that retention has overtaken, and leave the others where they are"`
 }
 
 // PointPatch changes a point.

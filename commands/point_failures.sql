@@ -110,6 +110,7 @@ declare
     attempts     integer;
 begin
     perform leat_core.check_generation(p, stream, generation, reader);
+    perform leat_core.begin_point(p, stream, actor, place);
     part := (leat_core.cursor_at(p, stream, place, part, held)).partition;
     old_failures := case when p.partitions = 1 then p.failures else p.failures -> 'partitions' -> part::text end;
     attempts := 1 + case when old_failures @> failure then (old_failures ->> 'attempts')::integer else 0 end;
@@ -147,6 +148,7 @@ language plpgsql set search_path = '' as $$
 declare
     p leat.points := leat_core.hold_point(stream, point);
 begin
+    perform leat_core.begin_point(p, stream, actor, place);
     perform leat_core.move_cursor(p, stream, (leat_core.cursor_at(p, stream, place, null, null)).partition, place, actor);
     if p.paused like format('offset %s failed%%', place) then
         p.paused := '';

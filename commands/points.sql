@@ -31,7 +31,8 @@ begin
     if generation <> p.generation then
         raise exception 'Point % of stream % was reset or changed after this message was read.', p.name, stream using errcode = 'LE037';
     elsif reader <> p.reader then
-        raise exception 'Another consumer has taken over point % of stream %.', p.name, stream using errcode = 'LE035';
+        raise exception 'Another consumer has taken over point % of stream %. With singleActive (leat point alter --single-active), a further reader waits instead.',
+            p.name, stream using errcode = 'LE035';
     end if;
 end
 $$;
@@ -80,12 +81,17 @@ begin
     if last >= stream_start.end_offset or epoch <> stream_start.epoch then
         perform leat_core.find_start(stream, 'offset', least(last, stream_start.end_offset) + 1, known_epoch => epoch);
     end if;
+    if p.floats_at is not null then
+        perform leat_core.begin_point(p, stream, actor, first);
+    end if;
     select c.* into now_ from leat.point_cursors c where c.channel_id = p.channel_id and c.name = point and c.partition = part for update;
     p := leat_core.find_point(stream, point, held is null); -- reread, in case the point was reset during the lock wait
     perform leat_core.check_generation(p, stream, generation);
     if now_.next_offset > last then
         return false; -- already committed; no error even for a replaced reader that retries after a lost response
-    elsif reader <> p.reader or now_.name is null or held < p.generation or held not between coalesce(now_.first_lease, now_.lease) and now_.lease then
+    elsif reader <> p.reader then
+        perform leat_core.check_generation(p, stream, null, reader);
+    elsif now_.name is null or held < p.generation or held not between coalesce(now_.first_lease, now_.lease) and now_.lease then
         raise exception 'Point % of stream % no longer has this lease.', point, stream using errcode = 'LE035';
     elsif now_.next_offset <> first and greatest(first, now_.next_offset) <> leat_core.first_matching_offset(
         p, part, least(first, now_.next_offset), greatest(first, now_.next_offset), case when leat_core.is_group(p) then p.key_pattern else '' end,
@@ -194,7 +200,7 @@ returns table (stream_offset bigint, routing_key text, version bigint, message_i
 language plpgsql security definer set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_generic_plan as $$
 declare
     p         leat.points := leat_core.find_point(stream, point, true);
-    start     record := leat_core.find_start(stream, 'offset', leat_core.point_next(p));
+    start     record;
     page      integer := case when p.match is null then max else greatest(max, 100) end;
     remaining integer := max;
     first     bigint;
@@ -203,6 +209,12 @@ begin
     if (max between 1 and 10000) is not true then
         raise exception 'max must be from 1 to 10000' using errcode = 'LE003', column = 'max';
     end if;
+    if p.floats_at is not null and current_setting('transaction_read_only') = 'off' then
+        perform leat_core.begin_point(p, stream, leat_core.sql_actor(null));
+        p := leat_core.find_point(stream, point, true);
+    end if;
+    start := leat_core.find_start(stream, case when p.floats_at is not null and leat_core.is_floating(p) then 'earliest' else 'offset' end,
+        leat_core.point_next(p));
     perform set_config('leat.points_read', (coalesce(nullif(current_setting('leat.points_read', true), ''), '{}')::jsonb
         || jsonb_build_object(p.channel_id || '/' || p.name, p.generation))::text, true);
     if p.paused = '' then

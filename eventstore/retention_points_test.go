@@ -44,6 +44,25 @@ func TestRetentionKeepsOutcomesOfPoints(t *testing.T) {
 	c.whole()
 }
 
+func TestRetentionKeepsAPointFloating(t *testing.T) {
+	t.Parallel()
+	c := newSmallLog(t)
+	c.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{"retention_messages": 1}', 'test')`)
+	for range 2 {
+		c.exec(`select leat.publish_batch('s', '{a,b,c}'::bytea[])`)
+		c.exec(`select leat_core.trim_streams(10)`)
+		c.exec(`select leat.create_point('s', 'p')`)
+		c.fill()
+		require.NotZero(t, c.drop())
+	}
+	c.whole()
+	c.exec(`select from leat.read_point('s', 'p')`)
+	c.fill()
+	require.NotZero(t, c.drop())
+	c.requireOutcomes("skipped skipped skipped skipped skipped pending")
+	c.whole()
+}
+
 func TestRetentionKeepsLossesOfPoints(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)

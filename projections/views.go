@@ -145,8 +145,10 @@ select f.channel_id, f.next_offset, f.bytes, f.closed from folded f`
 with folded as materialized (
     select f.* from leat_core.fold_points() f
 ), points as (
-    insert into leat.points (channel_id, name, partitions, created_at, generation, paused, failures, match, single_active)
-    select f.channel_id, f.name, f.partitions, f.created_at, f.generation, f.paused, f.failures, f.match, f.single_active from folded f where f.partition = 0
+    insert into leat.points (channel_id, name, partitions, created_at, generation, paused, failures, match, single_active, floats_at)
+    select f.channel_id, f.name, f.partitions, f.created_at, f.generation, f.paused, f.failures, f.match, f.single_active, f.floats_at
+    from folded f
+    where f.partition = 0
 )
 insert into leat.point_cursors (channel_id, name, partition, next_offset, committed_at)
 select f.channel_id, f.name, f.partition, f.next_offset, f.committed_at from folded f`

@@ -72,7 +72,7 @@ const declaredPointsAsOfSQL = `-- queries.declaredPointsAsOf
 select c.name,
        p.name,
        p.partitions,
-       p.single_active,
+       nullif(p.single_active, false),
        p.match,
        leat_core.failure_policy(jsonb_populate_record(null::leat.points, jsonb_build_object('failures', p.failures)))
 from leat.channels c

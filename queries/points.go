@@ -28,6 +28,7 @@ select c.name,
        n.next_offset,
        s.first_offset,
        o.nexts,
+       coalesce(o.least <= p.floats_at, false), -- as in leat_core.is_floating
        o.committed,
        o.holders,
        o.brokers,
@@ -160,7 +161,7 @@ const declaredPointsSQL = `-- queries.declaredPoints
 select c.name,
        p.name,
        p.partitions,
-       p.single_active,
+       nullif(p.single_active, false),
        p.match,
        leat_core.failure_policy(p)
 from leat.points p
@@ -199,13 +200,14 @@ func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
 	var (
 		first     domain.Offset // first offset in the stream
 		nexts     []domain.Offset
+		floats    bool // the point begins at the oldest message when its reader comes
 		committed []time.Time
 		holders   []string
 		brokers   []string // brokers of the members that hold the partitions
 		clients   []string
 		policy    failurePolicy
 	)
-	err = row.Scan(&p.Stream, &p.Name, &p.Next.Epoch, &p.Paused, &p.CreatedAt, &p.End, &first, &nexts, &committed, &holders, &brokers, &clients, &p.Age,
+	err = row.Scan(&p.Stream, &p.Name, &p.Next.Epoch, &p.Paused, &p.CreatedAt, &p.End, &first, &nexts, &floats, &committed, &holders, &brokers, &clients, &p.Age,
 		&policy, &p.Generation, &p.Match, &p.SingleActive, &p.Retrying, &p.Lag, &p.StoppedMessageID)
 	if err != nil {
 		return p, err
@@ -216,6 +218,9 @@ func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
 	p.ExpectedWait = time.Duration(durationOfSeconds(policy.ExpectedWait))
 	p.Next.Offset = p.End
 	for i, next := range nexts {
+		if floats {
+			next = max(next, first)
+		}
 		p.Partitions = append(p.Partitions, eventstore.PointPartition{
 			Partition: i, Next: next, CommittedAt: committed[i], Member: holders[i],
 		})

@@ -128,7 +128,7 @@ func (p *pointPayload) settings() spec.Settings {
 	retry := p.Failures.Retry
 	maxDelay := cmp.Or(delay(retry.MaxDelay), spec.PointSettings{}.Complete().Retry.MaxDelay) // an event has it if it was raised
 	all := spec.PointSettings{
-		Match: p.Match, Partitions: p.Partitions, SingleActive: p.SingleActive, MaxAttempts: p.Failures.MaxAttempts, ParkIn: p.Failures.ParkIn,
+		Match: p.Match, Partitions: p.Partitions, SingleActive: &p.SingleActive, MaxAttempts: p.Failures.MaxAttempts, ParkIn: p.Failures.ParkIn,
 		Retry:        &spec.RetryPatch{Strategy: retry.Strategy, BaseDelay: delay(retry.BaseDelay), MaxDelay: maxDelay, Jitter: retry.Jitter},
 		ExpectedWait: durationOfSeconds(p.Failures.ExpectedWait),
 	}.Settings()

@@ -319,5 +319,6 @@ func pointMovedError(point string) error {
 }
 
 func pointTakenError(point string) error {
-	return domain.NewError(domain.PointTaken, "Another consumer reads with point %s now.", point)
+	return domain.NewError(domain.PointTaken, "Another consumer reads with point %s now. "+
+		"With singleActive (leat point alter --single-active), a further reader waits instead, unless it has the same member name.", point)
 }

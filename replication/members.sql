@@ -20,6 +20,7 @@ create function leat_core.join_point(
     lease_time   interval,
     pattern      text default '',
     first_joined bigint default null, -- on a reconnect, the reader number from the first join
+    hands_over   boolean default false, -- the reader can work as a standby, so a point that it creates is single-active
     out channel_id   integer,
     out epoch        bigint,
     out first_offset bigint,
@@ -36,7 +37,9 @@ declare
     group_pattern text; -- the routing key pattern of the other readers
 begin
     select d.created, d.channel_id, d.epoch into created, channel_id, epoch
-    from leat_core.declare_point(stream, point, partitions, kind, start_offset, start_time, known_epoch, actor, subscribing => true) d;
+    from leat_core.declare_point(stream, point, partitions, kind, start_offset, start_time, known_epoch, actor,
+        subscribing => true, single => hands_over) d;
+    perform leat_core.begin_point(p, stream, actor) from leat.points p where p.channel_id = join_point.channel_id and p.name = point;
     select p.partitions, p.generation, p.match, p.key_pattern, leat_core.is_group(p) into shares, generation, match, group_pattern, grouped
     from leat.points p
     where p.channel_id = join_point.channel_id and p.name = point

@@ -172,6 +172,18 @@ func (p *Points) Reset(ctx context.Context, actor, stream, point string, start d
 	return p.execPointChange(ctx, resetPointSQL, stream, point, append(at, actor)...)
 }
 
+const resetOvertakenSQL = `-- replication.resetOvertaken
+select leat_core.move_to_oldest($1, $2, nullif($3, ''), floats => true)`
+
+// ResetOvertaken resets to the earliest message only those partitions of a point that retention has overtaken. It moves
+// none back, so it ends no subscription.
+func (p *Points) ResetOvertaken(ctx context.Context, actor, stream, point string) error {
+	if err := validatePointArgs(actor, stream, point); err != nil {
+		return err
+	}
+	return p.execPointChange(ctx, resetOvertakenSQL, stream, point, actor)
+}
+
 const alignPointSQL = `-- replication.alignPoint
 select leat_core.align_point($1, $2, $3, $4, nullif($5, ''))`
 

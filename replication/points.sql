@@ -5,6 +5,7 @@
 -- Makes a point, or finds an existing one. An existing point keeps its place, and the function
 -- ignores kind, start_offset and start_time. It may have been split since the caller was written, so
 -- it may have any multiple of partitions, which defaults to 1. If match is null, it may have any filter.
+-- With single, a new point of one partition is single-active.
 create function leat_core.declare_point(
     stream       text,
     point        text,
@@ -16,6 +17,7 @@ create function leat_core.declare_point(
     actor        text,
     match        jsonb default null,
     subscribing  boolean default false,
+    single       boolean default false,
     out created    boolean,
     out channel_id integer,
     out epoch      bigint
@@ -26,6 +28,7 @@ declare
     existing     leat.points;
     shares       integer := coalesce(partitions, 1);
     rule         jsonb := leat_core.checked_match(match);
+    floats_at    bigint;
     made         bigint;
 begin
     channel_id := stream_start.channel_id;
@@ -64,11 +67,14 @@ begin
         end if;
     end if;
     stream_start := leat_core.find_start(stream, kind, start_offset, start_time, known_epoch);
+    floats_at := case when kind = 'earliest' and stream_start.first_offset > 0 then stream_start.first_offset end;
+    single := single and shares = 1;
     made := leat_core.append('point.created', channel_id, actor, null,
-        jsonb_build_object('point', point, 'partitions', shares, 'next', stream_start.next_offset)
+        jsonb_strip_nulls(jsonb_build_object('point', point, 'partitions', shares, 'next', stream_start.next_offset,
+            'floatsAt', floats_at, 'singleActive', nullif(single, false)))
             || case when rule is null then '{}' else jsonb_build_object('match', rule) end);
-    insert into leat.points (channel_id, name, partitions, created_at, generation, match)
-    select e.channel_id, point, shares, e.at, made, rule from leat_core.event(made) e;
+    insert into leat.points (channel_id, name, partitions, created_at, generation, match, single_active, floats_at)
+    select e.channel_id, point, shares, e.at, made, rule, single, floats_at from leat_core.event(made) e;
     insert into leat.point_cursors (channel_id, name, partition, next_offset, committed_at)
     select p.channel_id, p.name, g, stream_start.next_offset, p.created_at
     from leat.points p, generate_series(0, shares - 1) g
@@ -229,7 +235,7 @@ $$;
 
 -- Moves all partitions of a replication point to a new offset, and revokes its readers' leases. Their subscriptions end
 -- with an error, and they resume at the new offset when they reconnect. If skips is true, the event records that the
--- messages before that offset were skipped on purpose.
+-- messages before that offset were skipped on purpose. At the earliest message, the point floats (leat_core.is_floating).
 create function leat_core.reset_point(
     stream       text,
     point        text,
@@ -243,6 +249,7 @@ create function leat_core.reset_point(
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
     stream_start record := leat_core.find_start(stream, kind, start_offset, start_time, known_epoch, true);
+    floats       bigint := case kind when 'earliest' then stream_start.next_offset end;
     old_point    leat.points;
     moved        bigint;
 begin
@@ -255,8 +262,8 @@ begin
     moved := leat_core.append('point.reset', stream_start.channel_id, actor, null, jsonb_build_object('point', point, 'next', stream_start.next_offset,
         'skipsFrom', least(stream_start.next_offset, (
             select min(c.next_offset) from leat.point_cursors c where skips and c.channel_id = stream_start.channel_id and c.name = point)))
-        || leat_core.left_behind(stream_start.channel_id, point));
-    update leat.points p set generation = moved where p.channel_id = stream_start.channel_id and p.name = point;
+        || leat_core.left_behind(stream_start.channel_id, point) || jsonb_strip_nulls(jsonb_build_object('floatsAt', floats)));
+    update leat.points p set generation = moved, floats_at = floats, began_at = null where p.channel_id = stream_start.channel_id and p.name = point;
     update leat.point_cursors c
     set next_offset = stream_start.next_offset, committed_at = e.at
     from leat_core.event(moved) e

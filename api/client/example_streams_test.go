@@ -24,7 +24,7 @@ func ExampleClient_Subscribe() {
 		check(err)
 	}
 
-	config := client.SubscribeConfig{Point: "board", From: "earliest"}
+	config := client.SubscribeConfig{Point: "board"}
 	for _, last := range []string{"20", "40"} {
 		err := leat.Subscribe(ctx, "prices", config, func(_ context.Context, price client.Message) error {
 			fmt.Printf("offset %d: %s\n", price.Offset, price.Payload)
@@ -111,7 +111,7 @@ func ExampleClient_Subscribe_group() {
 	var members sync.WaitGroup
 	for range 3 {
 		members.Go(func() {
-			config := client.SubscribeConfig{Point: "counters", Partitions: 6, From: "earliest"}
+			config := client.SubscribeConfig{Point: "counters", Partitions: 6}
 			check(leat.Subscribe(ctx, "clicks", config, func(_ context.Context, click client.Message) error {
 				mu.Lock()
 				defer mu.Unlock()

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 
@@ -18,8 +19,9 @@ func (c *Client) Point(ctx context.Context, stream, point string) (api.Point, er
 	return call[api.Point](ctx, c, request{method: http.MethodGet, path: pointPath(stream, point)})
 }
 
-// DeclarePoint creates a replication point. An existing point keeps its position.
+// DeclarePoint creates a replication point, by default at the earliest message. An existing point keeps its position.
 func (c *Client) DeclarePoint(ctx context.Context, stream, point string, spec api.PointSpec) (api.Point, error) {
+	spec.From = cmp.Or(spec.From, "earliest")
 	return call[api.Point](ctx, c, request{method: http.MethodPut, path: pointPath(stream, point), body: spec})
 }
 

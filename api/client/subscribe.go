@@ -20,15 +20,15 @@ import (
 // by one.
 type SubscribeConfig struct {
 	// From is the start: earliest, latest, an offset, or a time (RFC 3339). An existing
-	// point takes precedence. Default: latest.
+	// point takes precedence. Default: earliest with a point, and latest without.
 	From string
 	// Epoch is the generation of the stream to which the offset in From belongs. The server refuses the subscription if
 	// the stream has another epoch. Default: 0, no check.
 	Epoch domain.Position
 
 	// Point is the replication point from which the subscription resumes, and to which it
-	// commits. If it does not exist, the server creates it at From. Without a point, the
-	// caller keeps the position.
+	// commits. If it does not exist, the server creates it at From, as a single-active point: further
+	// subscriptions wait until this one ends. Without a point, the caller keeps the position.
 	Point string
 	// Partitions greater than 1 makes this subscription a member of a group. Its members
 	// share the stream by routing key. An existing point may have any multiple of this
@@ -264,6 +264,7 @@ func (s *subscription) connectRequest() request {
 	}
 	if s.config.Point != "" {
 		query.Set("handover", "true")
+		query.Set("from", cmp.Or(query.Get("from"), "earliest")) // spelled out, so that no broker of any release skips the past
 	}
 	setIfNotZero(query, "window", int64(s.config.Window))
 	setIfNotZero(query, "windowBytes", int64(s.config.WindowBytes))

@@ -45,7 +45,7 @@ func TestPlanSaysWhatElseHappens(t *testing.T) {
 	require.Equal(t, []string{
 		`sales "a": starts at offset 1 (latest), and skips the messages before it`,
 		`sales "b": starts at offset 0 (earliest), and gets the messages that the stream already has`,
-	}, s.warnings(file+"\npoints: [{stream: sales, point: a}, {stream: sales, point: b, from: earliest}]", ""))
+	}, s.warnings(file+"\npoints: [{stream: sales, point: a, from: latest}, {stream: sales, point: b}]", ""))
 }
 
 func TestPlanSaysWhatStays(t *testing.T) {

@@ -175,7 +175,7 @@ func TestConfigurationSplitsAPoint_Long(t *testing.T) {
 			read[api.Plan](s.must(200, "POST", "/v1/config/apply", file(settings))).Warnings)
 	}
 
-	rollback := read[api.Plan](s.must(200, "POST", "/v1/config/apply", file(`"partitions":2`)))
+	rollback := read[api.Plan](s.must(200, "POST", "/v1/config/apply", file(`"partitions":2,"singleActive":false`)))
 	require.Equal(t, []string{`point s "p" keeps its 4 partitions; to have 2, it has to be recreated`}, rollback.Warnings)
 	require.Empty(t, s.plan(""), "no drift")
 	require.Len(t, s.partitionOffsets(), 4)

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"net/http"
 	"time"
 
@@ -44,7 +45,7 @@ func (s *server) declarePoint(c *call) error {
 	if err := c.decodeBody(&spec); err != nil {
 		return err
 	}
-	start, err := parseStreamStart(spec.From, spec.Epoch)
+	start, err := parseStreamStart(cmp.Or(spec.From, "earliest"), spec.Epoch)
 	if err != nil {
 		return err
 	}
@@ -183,10 +184,23 @@ func (s *server) resetPoint(c *call) error {
 	if err != nil {
 		return err
 	}
+	if to.KeepAhead {
+		return s.resetOvertaken(c, start)
+	}
 	if err := s.Points.Reset(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), start); err != nil {
 		return err
 	}
 	return s.respondWithPlacedPoint(c, http.StatusOK, start)
+}
+
+func (s *server) resetOvertaken(c *call, start domain.Start) error {
+	if start != (domain.Start{Kind: domain.StartEarliest}) {
+		return invalidFieldError("keepAhead", "goes only with from earliest, and without an epoch")
+	}
+	if err := s.Points.ResetOvertaken(c.ctx(), c.actor, c.nameParam(), c.pathParam("point")); err != nil {
+		return err
+	}
+	return s.respondWithPoint(c)
 }
 
 var alignPointDoc = operation{

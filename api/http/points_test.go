@@ -48,7 +48,7 @@ func TestPoints(t *testing.T) {
 	require.Zero(t, last.LagSeconds)
 	require.EqualValues(t, 2, point(http.StatusOK, http.MethodPost, "/p/reset", `{"from":"2"}`).Next)
 
-	group := point(http.StatusCreated, http.MethodPut, "/group", `{"partitions":3}`)
+	group := point(http.StatusCreated, http.MethodPut, "/group", `{"partitions":3,"from":"latest"}`)
 	require.Len(t, group.Partitions, 3)
 	require.EqualValues(t, 10, group.Partitions[2].Next)
 	page := read[api.PointPage](s.must(http.StatusOK, http.MethodGet, at, ""))

@@ -21,7 +21,7 @@ var subscribeDoc = operation{
 	id: "subscribe", summary: "Subscribe to a stream over a WebSocket, or as Server-Sent Events or NDJSON", servesWebSocket: true,
 	description: subscribeDescription,
 	query: []parameter{
-		queryParameter[string]("from", "where to begin: earliest, latest (the default: messages that are published from now on), an offset, or a time (RFC 3339): the first message that was published then or later. A time in the future means latest"),
+		queryParameter[string]("from", "where to begin: earliest, latest (messages that are published from now on), an offset, or a time (RFC 3339): the first message that was published then or later. A time in the future means latest; default: earliest with a point, and latest without"),
 		queryParameter[int64]("epoch", "epoch of the offset; if the stream has another epoch now, the response is epoch_changed"),
 		logIDParameter,
 		queryParameter[string]("point", "replication point to resume from. If it exists, from does not count. Otherwise it is created at from"),
@@ -31,7 +31,7 @@ var subscribeDoc = operation{
 		queryParameter[string]("key", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words; default: all messages. The members of a group must agree on it"),
 		queryParameter[int]("window", "WebSocket only: how many messages may be sent and not acknowledged, 1 to 1000000; default: no limit"),
 		queryParameter[int]("windowBytes", "WebSocket only: no more is sent while unacknowledged messages have this many bytes of payloads and headers; default: no limit"),
-		queryParameter[bool]("handover", "WebSocket only: whether a member of a group keeps each partition that it loses until it sends a HandoverFrame"),
+		queryParameter[bool]("handover", "WebSocket only: whether a member of a group keeps each partition that it loses until it sends a HandoverFrame. A point of one partition that such a subscription creates is single-active"),
 		ticketParameter,
 		queryParameter[bool]("heartbeatFrames", "whether each heartbeat of Server-Sent Events or NDJSON is a HeartbeatFrame, as over a WebSocket. Its next says where to resume after messages that do not match key"),
 	},
@@ -207,7 +207,11 @@ func subscribeRequest(c *call) (domain.SubscribeRequest, error) {
 			q.addError(name, "needs a point")
 		}
 	}
-	start, err := parseStreamStart(q.nonEmptyText("from"), q.position("epoch"))
+	from := q.nonEmptyText("from")
+	if from == "" && request.Point != "" {
+		from = "earliest"
+	}
+	start, err := parseStreamStart(from, q.position("epoch"))
 	if err != nil {
 		return request, err
 	}

@@ -38,7 +38,7 @@ type SubscriberConfig struct {
 	// existing group continues at its position. Default: earliest.
 	From string
 	// Partitions is the maximum number of subscribers that can share a stream as a group, 2 to 64. With 1, the group
-	// has one subscriber at a time, and a new one replaces the old one. An existing group may have a multiple of it.
+	// has one active subscriber, and the others wait. An existing group may have a multiple of it.
 	// Default: the number of the existing group, or 16 for a new group.
 	Partitions int
 	// NackDelay is the time until a nacked message of a stream is redelivered. Later messages wait for it, and the
@@ -145,7 +145,7 @@ func (s *Subscriber) SubscribeInitialize(topic string) error {
 	defer cancel()
 	partitions, isNew, err := s.initialize(ctx, topic)
 	if err == nil && partitions > 0 && (isNew || s.config.Partitions != 0) {
-		_, err = s.leat.DeclarePoint(ctx, topic, s.config.Group, api.PointSpec{From: s.config.From, Partitions: partitions})
+		_, err = s.leat.DeclarePoint(ctx, topic, s.config.Group, api.PointSpec{From: s.config.From, Partitions: partitions, SingleActive: isNew && partitions == 1})
 	}
 	if err != nil && !s.canAdoptPartitions(err) {
 		return fmt.Errorf("initialize subscribers to %s: %w", topic, err)

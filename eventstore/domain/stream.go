@@ -190,7 +190,7 @@ type SubscribeRequest struct {
 	WindowBytes int
 	Actor       string // name of the subscriber, for the log
 	// Handover delays reassigning a partition that this group member loses, until it calls Subscribed.HandOver or
-	// leaves.
+	// leaves. A point of one partition that such a subscription creates is single-active.
 	Handover bool
 	// Reader identifies the subscriber's previous connection, so that it can still commit the messages that it received
 	// there.

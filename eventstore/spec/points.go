@@ -10,14 +10,14 @@ import (
 type PointSettings struct {
 	Stream      string      `json:"stream"`
 	Point       string      `json:"point"`
-	From        string      `json:"from,omitempty" enum:"earliest,latest" doc:"where a new point begins; default latest. An existing point does not move"`
+	From        string      `json:"from,omitempty" enum:"earliest,latest" doc:"where a new point begins; default earliest. An existing point does not move"`
 	Partitions  int         `json:"partitions,omitempty" doc:"2 to 64 partitions make a consumer group. An existing point can change to a multiple of its number, and ignores a divisor; default: the partitions that the point has, or 1 for a new point"`
 	Match       *Match      `json:"match,omitempty" doc:"filter for all readers, with a pattern or headers as in a link; default: all messages"`
 	MaxAttempts int         `json:"maxAttempts,omitempty" doc:"reported failures after which the point gives up on a message, 1 to 1000; default 5"`
 	ParkIn      string      `json:"parkIn,omitempty" doc:"queue that gets a copy of such a message, while the point moves on; default: the point stops"`
 	Retry       *RetryPatch `json:"retry,omitempty" doc:"backoff between attempts; the default maxDelay of a point is 30s"`
 
-	SingleActive bool `json:"singleActive,omitempty" doc:"one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; default: a new reader ends the one before it"`
+	SingleActive *bool `json:"singleActive,omitempty" doc:"one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; false: a new reader ends the one before it; default: as the point has it, or false for a new point"`
 
 	ExpectedWait Duration `json:"expectedWait,omitempty" doc:"how long messages may wait for this point before an alert fires; default: the stream's expectedWait"`
 }
@@ -72,6 +72,9 @@ func (s PointSettings) WithPolicy(maxAttempts int, parkIn string, retry Retry) P
 func (s PointSettings) Settings() Settings {
 	s = s.Complete()
 	s.Partitions = cmp.Or(s.Partitions, 1)
+	if s.SingleActive != nil && !*s.SingleActive {
+		s.SingleActive = nil
+	}
 	all := SettingsOf(s)
 	for _, name := range []string{"stream", "point", "from"} {
 		delete(all, name)

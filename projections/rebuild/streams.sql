@@ -75,7 +75,8 @@ create function leat_core.fold_points(
     paused       text,
     failures     jsonb,
     match        jsonb,
-    single_active boolean
+    single_active boolean,
+    floats_at    bigint
 )
 language sql stable set search_path = '' as $$
     with dropped as (
@@ -88,7 +89,7 @@ language sql stable set search_path = '' as $$
         select d.*
         from jsonb_to_recordset((select s.data -> 'points' from dropped s)) d (channel_id integer, name text, partitions smallint,
             created_at timestamptz, generation bigint, partition smallint, next_offset bigint, committed_at timestamptz, paused text, failures jsonb,
-            match jsonb, single_active boolean)
+            match jsonb, single_active boolean, floats_at bigint)
         join leat.channels c on c.id = d.channel_id and (c.deleted_at is null or settings_only or c.id in (table deleted_later))
     ), told as materialized (
         select e.channel_id, e.data ->> 'point' as name, e.kind, e.position, e.at, e.data
@@ -101,7 +102,7 @@ language sql stable set search_path = '' as $$
         from before b
         where b.partition = 0
         union all
-        select b.channel_id, b.name, 'point.reset', b.generation, b.created_at, jsonb_build_object('next', b.next_offset)
+        select b.channel_id, b.name, 'point.reset', b.generation, b.created_at, jsonb_build_object('next', b.next_offset, 'floatsAt', b.floats_at)
         from before b
         where b.partition = 0
         union all
@@ -134,10 +135,15 @@ language sql stable set search_path = '' as $$
         from told t
         where t.kind = 'point.created' or t.data ? 'match'
         order by t.channel_id, t.name, t.position desc
+    ), floated as (
+        select distinct on (t.channel_id, t.name) t.channel_id, t.name, (t.data ->> 'floatsAt')::bigint as floats_at
+        from told t
+        where t.kind in ('point.created', 'point.reset') or t.data ? 'floatsAt'
+        order by t.channel_id, t.name, t.position desc
     ), paused as (
         select distinct on (t.channel_id, t.name) t.channel_id, t.name, t.data ->> 'paused' as reason
         from told t
-        where t.kind in ('point.created', 'point.altered') and not t.data ? 'lostBelow' -- a loss does not repeat the pause
+        where t.kind = 'point.created' or t.kind = 'point.altered' and not t.data ?| '{lostBelow,floatsAt}' -- these do not repeat the pause
         order by t.channel_id, t.name, t.position desc
     ), failed as (
         select distinct on (t.channel_id, t.name) t.channel_id, t.name, t.data -> 'failures' as failures
@@ -158,13 +164,14 @@ language sql stable set search_path = '' as $$
     )
     select m.channel_id, m.name, h.partitions, m.at, r.position, g.partition::smallint,
         coalesce(c.next_offset, (p.data ->> 'next')::bigint), coalesce(c.at, p.at), coalesce(s.reason, ''), coalesce(f.failures, '{}'), w.match,
-        h.single_active
+        h.single_active, l.floats_at
     from made m
     join renewed r on r.channel_id = m.channel_id and r.name = m.name
     join shared h on h.channel_id = m.channel_id and h.name = m.name
     join filtered w on w.channel_id = m.channel_id and w.name = m.name
     join placed p on p.channel_id = m.channel_id and p.name = m.name
     join failed f on f.channel_id = m.channel_id and f.name = m.name
+    join floated l on l.channel_id = m.channel_id and l.name = m.name
     join paused s on s.channel_id = m.channel_id and s.name = m.name
     cross join lateral generate_series(0, h.partitions - 1) g (partition)
     left join lateral (
@@ -212,7 +219,7 @@ language sql stable set search_path = '' as $$
         full join leat.stream_heads h on h.channel_id = s.channel_id
         join leat.channels c on c.id = coalesce(s.channel_id, h.channel_id)
         union all
-        select p.channel_id, format('%s/%s', p.name, t.partition), (to_jsonb(p) || to_jsonb(t)) - '{channel_id, owner, successor, lease, leased_until, key_pattern, reader, client, client_joined, first_lease, last_member}'::text[]
+        select p.channel_id, format('%s/%s', p.name, t.partition), (to_jsonb(p) || to_jsonb(t)) - '{channel_id, owner, successor, lease, leased_until, key_pattern, reader, client, client_joined, first_lease, last_member, began_at}'::text[]
         from leat.points p
         left join leat.point_cursors t on t.channel_id = p.channel_id and t.name = p.name
         union all
@@ -225,7 +232,7 @@ language sql stable set search_path = '' as $$
     select k.* from leat_core.verify_keys() k
 $$;
 
--- Trims streams to their retention, at most page messages in all. Keeps what a mirror still needs.
+-- Trims streams to their retention, at most page messages in all. Keeps what a mirror, or a point that has just begun, still needs.
 -- Returns true if the page was full, so that there may be more to trim. Skips streams that another transaction trims, so any
 -- number of brokers may call this function. The log keeps the messages.
 create function leat_core.trim_streams(page integer, scope int4multirange default null) returns boolean
@@ -256,6 +263,8 @@ begin
             or (c.retention_age > '0' and coalesce(s.first_at, '-infinity') not between now_ - c.retention_age and now_))
         for update of s skip locked
     loop
+        stream.upto := least(stream.upto, leat_core.held_for_points(stream.channel_id, stream.first_offset));
+        continue when stream.upto = stream.first_offset;
         read_limit := greatest(stream.first_kept - stream.first_offset + 1, 16); -- read only slightly more than will be trimmed
         loop
             read_limit := least(read_limit, remaining, stream.upto - stream.first_offset);

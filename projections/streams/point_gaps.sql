@@ -2,8 +2,9 @@
 -- queries/internal/align.
 
 -- Returns the offsets that a point has passed on purpose since a position: parked and skipped messages, and those that a reset
--- has jumped over. A later reset to an earlier offset brings them back.
-create function leat_core.waived_offsets(p leat.points, after bigint) returns int8multirange
+-- has jumped over. A later reset to an earlier offset brings them back. What a floating point has lost before it
+-- began counts if that only continues such a jump, or if the read model is still empty.
+create function leat_core.waived_offsets(p leat.points, after bigint, is_empty boolean default false) returns int8multirange
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off as $$
 declare
     waived int8multirange := '{}';
@@ -11,13 +12,19 @@ declare
 begin
     for e in
         select r.kind, (r.data ->> 'next')::bigint as next, (r.data #>> '{failures,offset}')::bigint as failed,
-               coalesce((r.data ->> 'skipsFrom')::bigint, 0) as skips_from
+               coalesce((r.data ->> 'skipsFrom')::bigint, 0) as skips_from, r.data -> 'floatsAt' as floats_at, (r.data ->> 'lostBelow')::bigint as lost_below,
+               (select min(n::bigint) from jsonb_array_elements(r.data -> 'lostFrom') n) as lost_from
         from leat_core.rare_events('{point.created,point.reset,point.altered}', array[p.channel_id], after) r
-        where r.data ->> 'point' = p.name and (r.kind <> 'point.altered' or r.data ->> 'outcome' in ('parked', 'skipped'))
+        where r.data ->> 'point' = p.name
+          and (r.kind <> 'point.altered' or r.data ->> 'outcome' in ('parked', 'skipped') or r.data ?& '{floatsAt,lostBelow}')
         order by r.position
     loop
         waived := case e.kind
-            when 'point.altered' then waived + int8multirange(int8range(e.failed, e.failed + 1))
+            when 'point.altered' then waived + int8multirange(case
+                when e.lost_below is null then int8range(e.failed, e.failed + 1)
+                when e.floats_at <> 'null' or is_empty or waived @> e.lost_from - 1 then int8range(e.lost_from, e.lost_below)
+                else 'empty'
+            end)
             when 'point.reset' then (waived + int8multirange(int8range(e.skips_from, null))) - int8multirange(int8range(e.next, null))
             else waived - int8multirange(int8range(e.next, null))
         end;
@@ -29,11 +36,11 @@ $$;
 -- Returns the first offset in [low, high) whose message a read model should have applied but has not, or null. The gaps
 -- array has the range of unapplied offsets for each partition. A message counts only if it matches every filter that
 -- the replication point has had since it was published.
-create function leat_core.first_missing(p leat.points, gaps int8range[], low bigint, high bigint) returns bigint
+create function leat_core.first_missing(p leat.points, gaps int8range[], low bigint, high bigint, is_empty boolean default false) returns bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off as $$
 declare
     after  bigint := coalesce((select m.position from leat_core.stream_event(p.channel_id, low) m), 0);
-    wanted int8multirange := int8multirange(int8range(low, high)) - leat_core.waived_offsets(p, after);
+    wanted int8multirange := int8multirange(int8range(low, high)) - leat_core.waived_offsets(p, after, is_empty);
 begin
     if isempty(wanted) then
         return null;

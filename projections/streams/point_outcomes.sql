@@ -5,7 +5,8 @@
 -- the next reset or the point's deletion. The last pass over a message decides its outcome. If none has covered it, the
 -- point has jumped over it. A point that is created again under its name continues the history.
 --
--- A pass does not cover its losses: the messages that retention had removed when an operator committed them.
+-- A pass does not cover its losses: the messages that retention had removed when an operator committed them, or
+-- when a floating point began.
 
 -- Returns the passes of the points of some streams, or of those with one name, from the events in (after, upto]. They are
 -- complete only for the messages that were published from the position after on.
@@ -37,7 +38,7 @@ begin
         where d.channel_id = any (channels) and d.name = coalesce(point, d.name)
     ), logged as materialized (
         select e.channel_id, d.point as name, e.position, e.kind, d.next, d.behind, d."skipsFrom" as skips_from, d.outcome,
-            (d.failures ->> 'offset')::bigint as failed, case when d.outcome = 'lost' then e.data - 'point' - 'outcome' end as loss
+            (d.failures ->> 'offset')::bigint as failed, case when d.outcome = 'lost' then e.data - '{point,outcome,positions,floatsAt}'::text[] end as loss
         from leat_core.rare_events('{point.created,point.reset,point.altered,point.deleted}', channels, after) e
         cross join jsonb_to_record(e.data) d (point text, next bigint, behind bigint[], "skipsFrom" bigint, outcome text, failures jsonb)
         where e.position - upto <= 0 and (point_passes.point is null or e.data ->> 'point' = point_passes.point)

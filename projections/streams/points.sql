@@ -129,7 +129,7 @@ end
 $$;
 
 -- Advances a stream's points past the non-matching messages from low to high, before retention trims them. Otherwise a
--- point without a reader would report them as lost.
+-- point without a reader would report them as lost. A floating point loses nothing, and a commit would make it begin.
 create function leat_core.skip_unmatched_before_trim(channel integer, low bigint, high bigint) returns void
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
@@ -140,6 +140,7 @@ begin
         from leat.points p
         join leat.point_cursors c on c.channel_id = p.channel_id and c.name = p.name
         where p.channel_id = channel and (p.partitions > 1 or p.match is not null) and c.next_offset >= low and c.next_offset < high
+          and not leat_core.is_floating(p)
     loop
         perform leat_core.skip_unmatched(lagging.point, lagging.partition, lagging.next_offset, high, 'leat');
     end loop;

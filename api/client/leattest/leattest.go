@@ -121,7 +121,7 @@ func (b *Broker) DrainStream(stream, point string, handle func(context.Context, 
 	b.t.Helper()
 	var calls atomic.Int64
 	b.DrainPoint(stream, point, func(ctx context.Context) error {
-		return b.Client.Subscribe(ctx, stream, client.SubscribeConfig{Point: point, From: "earliest"}, func(ctx context.Context, m client.Message) error {
+		return b.Client.Subscribe(ctx, stream, client.SubscribeConfig{Point: point}, func(ctx context.Context, m client.Message) error {
 			calls.Add(1)
 			return handle(ctx, m)
 		})

@@ -177,9 +177,9 @@ test('a start in the trimmed part of a stream warns', async ({ page, broker }) =
   }
   await page.goto('/channels/trimmed?tab=points')
   await page.getByRole('button', { name: 'Create' }).click()
-  await expect(warning).toBeHidden()
-  await page.getByRole('dialog').getByLabel('Begin at').selectOption('the beginning')
   await expect(warning).toBeVisible()
+  await page.getByRole('dialog').getByLabel('Begin at').selectOption('the end')
+  await expect(warning).toBeHidden()
 })
 
 test('a link to another stream shows the messages of that one', async ({ page, broker }) => {
@@ -348,12 +348,11 @@ test('a point shows why it retries, and skips that message', async ({ page, brok
   await stream(broker, 'retries')
   await publish(broker, 'retries', 0, 1)
   const path = '/v1/streams/retries/points/totals'
-  await broker.api('PUT', path, { from: 'earliest', partitions: 2, singleActive: true })
+  await broker.api('PUT', path, { from: 'earliest', partitions: 2 })
   await broker.api('POST', `${path}/fail`, { offset: 0, reason: 'no <b>account' })
   await page.goto('/channels/retries?tab=points&point=totals')
   await expect(page.getByRole('cell', { name: 'retrying offset 0' })).toBeVisible()
   await expect(page.getByText(/The next try is due at .* Attempt 1 of 5 failed: no <b>account/)).toBeVisible()
-  await expect(page.getByText('Single-active has no effect')).toBeVisible()
   await expectAccessible(page)
   await page.getByRole('button', { name: 'Skip', exact: true }).click()
   await page.getByRole('dialog').getByRole('button', { name: 'Skip', exact: true }).click()

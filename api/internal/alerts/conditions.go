@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"leat/eventstore"
-	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 	"leat/queries"
 )
@@ -231,15 +230,14 @@ func lostMessages(s *State) (found []finding) {
 	return found
 }
 
-// lostMessagesFix moves a point to the first message that its stream still has. In a group, a reset would also rewind the partitions
-// that have lost nothing, whereas a commit never moves one back.
+// lostMessagesFix moves a point to the first message that its stream still has. In a group, a plain reset would also rewind the
+// partitions that have lost nothing.
 func lostMessagesFix(p *eventstore.Point) string {
 	if len(p.Partitions) <= 1 {
 		return literal.ShellCommand("leat point reset", []string{p.Stream, p.Name}, "--from", "earliest")
 	}
-	lastLost := p.Next.Offset + domain.Offset(p.Lost) - 1
-	return shellCommand("point commit", p.Stream, p.Name, lastLost.String()) +
-		" -- accepts the loss, and moves only the partitions that retention has overtaken. A projector's error says how to repair its read model"
+	return literal.ShellCommand("leat point reset", []string{p.Stream, p.Name}, "--from", "earliest", "--keep-ahead") +
+		" -- accepts the loss, and moves only the partitions that retention has overtaken"
 }
 
 func stoppedPoints(s *State) (found []finding) {

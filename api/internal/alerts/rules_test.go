@@ -162,5 +162,5 @@ func TestFixForLostMessagesRewindsNoPartition(t *testing.T) {
 		return s.Firing("readers")[0].Findings[0].Fix
 	}
 	require.Equal(t, "leat point reset s p --from earliest", fix(eventstore.PointPartition{Next: 3}))
-	require.Regexp(t, "^leat point commit s p 10 -- ", fix(eventstore.PointPartition{Next: 3}, eventstore.PointPartition{Next: 101}))
+	require.Regexp(t, "^leat point reset s p --from earliest --keep-ahead -- ", fix(eventstore.PointPartition{Next: 3}, eventstore.PointPartition{Next: 101}))
 }

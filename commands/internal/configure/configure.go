@@ -80,7 +80,7 @@ func Run(ctx context.Context, d catalog.Declarations, waiters *usage.Tracker, ho
 		plan.Changes, wanted = now.plan(before, to, how.Prune)
 		plan.UnmanagedLinks = now.unmanagedLinks(before, to, wanted)
 		plan.PruneWarning = now.pruneWarning(plan.Changes)
-		_, plan.Warnings = now.withKeptPartitions(to.Points)
+		_, plan.Warnings = now.withKeptSharing(to.Points)
 		if known := before.knownDigest(to, digest); how.Once && known != "" {
 			if known == before.currentFileDigest() {
 				return errDryRun

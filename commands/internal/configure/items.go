@@ -81,7 +81,7 @@ func (d currentCatalog) declaredItems(c spec.Configuration) map[itemKey]spec.Set
 	for _, s := range c.Links {
 		items[itemKey{kindLink, d.linkName(c, s)}] = s.Settings()
 	}
-	kept, _ := d.withKeptPartitions(c.Points)
+	kept, _ := d.withKeptSharing(c.Points)
 	for _, s := range kept {
 		items[itemKey{kindPoint, s.Name()}] = s.Settings()
 	}
@@ -113,23 +113,25 @@ func (d currentCatalog) declaredItems(c spec.Configuration) map[itemKey]spec.Set
 	return items
 }
 
-// withKeptPartitions gives each point its current number of partitions if it names none, or a divisor. A split cannot be
-// undone, and a rollback to an earlier file still has to apply.
-func (d currentCatalog) withKeptPartitions(declared []spec.PointSettings) (kept []spec.PointSettings, warnings []string) {
-	partitions := map[string]int{}
+// withKeptSharing gives each point its current number of partitions if it names none, or a divisor. A split cannot be
+// undone, and a rollback to an earlier file still has to apply. A point that omits singleActive keeps that too, because
+// the subscription that created it may have set it.
+func (d currentCatalog) withKeptSharing(declared []spec.PointSettings) (kept []spec.PointSettings, warnings []string) {
+	current := map[string]spec.PointSettings{}
 	for _, s := range d.Points {
-		partitions[s.Name()] = s.Partitions
+		current[s.Name()] = s
 	}
 	for _, s := range declared {
-		now := partitions[s.Name()]
+		now := current[s.Name()].Partitions
 		if 0 < s.Partitions && s.Partitions < now && now%s.Partitions == 0 {
 			warnings = append(warnings, fmt.Sprintf("point %s keeps its %d partitions; to have %d, it has to be recreated", s.Name(), now, s.Partitions))
 			s.Partitions = now
 		}
 		s.Partitions = cmp.Or(s.Partitions, now)
-		if s.SingleActive && s.Partitions > 1 {
+		if s.SingleActive != nil && *s.SingleActive && s.Partitions > 1 {
 			warnings = append(warnings, fmt.Sprintf("point %s: singleActive has no effect, because each of its %d partitions can have its own active reader", s.Name(), s.Partitions))
 		}
+		s.SingleActive = cmp.Or(s.SingleActive, current[s.Name()].SingleActive)
 		kept = append(kept, s)
 	}
 	return kept, warnings
@@ -166,7 +168,7 @@ func (c *planExecutor) applyPoint(ctx context.Context, action string, change *sp
 		return points.Delete(ctx, c.db, c.actor, s.Stream, s.Point)
 	}
 	change.Warning = cmp.Or(patternWarning(*s.Match), s.Retry.Warning())
-	patch := points.Patch{Match: s.Match, SingleActive: &s.SingleActive}
+	patch := points.Patch{Match: s.Match, SingleActive: s.SingleActive}
 	for _, changed := range change.Settings {
 		switch {
 		case changed.Setting == "partitions":
@@ -187,7 +189,7 @@ func (c *planExecutor) applyPoint(ctx context.Context, action string, change *sp
 	if err := points.Declare(ctx, c.db, c.actor, s); err != nil {
 		return err
 	}
-	if err := c.warnOfStart(ctx, change, s.Stream, literal.Keyword(s.From, "earliest") == "earliest"); err != nil {
+	if err := c.warnOfStart(ctx, change, s.Stream, literal.Keyword(s.From, "latest") != "latest"); err != nil {
 		return err
 	}
 	return points.Alter(ctx, c.db, c.actor, s.Stream, s.Point, patch)

@@ -96,7 +96,7 @@ func Declare(ctx context.Context, db stmt.Querier, actor string, s spec.PointSet
 		return err
 	}
 	var f check.Faults
-	from := cmp.Or(literal.Keyword(s.From, "earliest", "latest"), "latest")
+	from := cmp.Or(literal.Keyword(s.From, "earliest", "latest"), "earliest")
 	if from != "earliest" && from != "latest" {
 		f.Invalid(-1, "from", "must be earliest or latest")
 	}

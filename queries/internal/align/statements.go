@@ -87,7 +87,7 @@ func (a *aligner) loadPointHistory(ctx context.Context) (pointHistory, error) {
 const firstMissingSQL = `-- align.firstMissing
 select coalesce(m.place, -1), coalesce(case when m.place is not null then leat_core.partition_at(p, m.place) end, 0)
 from leat.points p
-cross join lateral leat_core.first_missing(p, array(select int8range(g.low, g.high) from unnest($3::bigint[], $4::bigint[]) g (low, high)), $5, $6) m (place)
+cross join lateral leat_core.first_missing(p, array(select int8range(g.low, g.high) from unnest($3::bigint[], $4::bigint[]) g (low, high)), $5, $6, $7) m (place)
 where p.channel_id = $1 and p.name = $2`
 
 // searchResult is the result of a search for a missing message.
@@ -115,7 +115,7 @@ func (a *aligner) findFirstMissing(ctx context.Context, gaps []unappliedRange) (
 		return searchResult{Missing: noOffset}, nil
 	}
 	end := min(all.high, all.low+maxMessagesPerSearch)
-	found, err := query[searchResult](ctx, a, firstMissingSQL, a.Channel, a.point, lows, highs, all.low, end)
+	found, err := query[searchResult](ctx, a, firstMissingSQL, a.Channel, a.point, lows, highs, all.low, end, len(a.appliedOffsets) == 0)
 	found.searchedUpTo = end
 	found.hasMore = end < all.high
 	return found, err

@@ -78,7 +78,8 @@ with page as materialized (
 ), points as materialized (
     select p.position, p.kind, p.channel_id, p.data
     from leat_core.rare_log('{point.created,point.altered}', 0, $4, array(select e.channel_id from page e where e.kind = 'point.altered')) p
-    where exists (select from page e where e.kind = 'point.altered') and not p.data ? 'lostBelow' -- a loss has no settings
+    where exists (select from page e where e.kind = 'point.altered')
+      and (p.kind = 'point.created' or not p.data ?| '{lostBelow,floatsAt}') -- these have no settings
 ), others as materialized (
     select p.position, p.kind, p.channel_id, p.data
     from leat_core.rare_log('{user.created,user.altered,schedule.declared,schedule.deleted,mirror.declared,mirror.deleted,vhost.declared,vhost.deleted}', 0, $4) p

@@ -43,8 +43,11 @@ func (j *job) consume(ctx context.Context) error {
 
 func (j *job) subscribe(ctx context.Context) error {
 	config := client.SubscribeConfig{
-		Point: j.Point, From: "earliest", Partitions: j.Partitions, Concurrency: j.Concurrency, MaxBatch: j.Batch,
+		Point: j.Point, Partitions: j.Partitions, Concurrency: j.Concurrency, MaxBatch: j.Batch,
 		NoCommit: j.Manual, ReportFailures: j.Report,
+	}
+	if j.Point == "" {
+		config.From = "earliest"
 	}
 	handle := func(ctx context.Context, m client.Message) error {
 		err := j.handle(ctx, api.Delivery{MessageID: m.MessageID, RoutingKey: m.RoutingKey, Content: m.Content})

@@ -48,7 +48,7 @@ class SubscribeOptions(TypedDict, total=False):
     """See AsyncClient.subscribe."""
 
     point: str | None
-    start: str | int | datetime
+    start: str | int | datetime | None
     epoch: int | None
     key: str | None
     partitions: int | None
@@ -475,7 +475,7 @@ class AsyncClient(EventStore, DeadLetters):
         handle: Handler,
         *,
         point: str | None = None,
-        start: str | int | datetime = "latest",
+        start: str | int | datetime | None = None,
         epoch: int | None = None,
         key: str | None = None,
         concurrency: int = 1,
@@ -494,8 +494,10 @@ class AsyncClient(EventStore, DeadLetters):
 
         :param handle: an async function, or a plain one, which runs in a thread.
         :param point: the replication point that keeps the place of this program. It moves after handle has returned.
-            After a crash, messages come again that were handled, but not committed.
-        :param start: earliest, latest, an offset or a time. An existing point takes precedence.
+            After a crash, messages come again that were handled, but not committed. A new point is single-active:
+            further subscriptions wait until this one ends.
+        :param start: earliest, latest, an offset or a time. An existing point takes precedence. Default: earliest
+            with a point, and latest without.
         :param epoch: of the offset in start. If the stream has another one, it is refused.
         :param key: a pattern of routing keys, such as fx.*. The members of a group must have the same one.
         :param concurrency: messages that are handled at the same time. Those with the same routing key are still
@@ -602,7 +604,7 @@ class AsyncClient(EventStore, DeadLetters):
         stream: str,
         work: Work,
         point: str | None = None,
-        start: str | int | datetime = "latest",
+        start: str | int | datetime | None = None,
         epoch: int | None = None,
         key: str | None = None,
         partitions: int | None = None,
@@ -611,6 +613,8 @@ class AsyncClient(EventStore, DeadLetters):
         report_failures: bool = False,
         window_bytes: int | None = None,
     ) -> None:
+        if start is None and point:
+            start = "earliest"
         parameters = {
             "name": stream,
             "point": point,

@@ -174,7 +174,7 @@ class Broker:
             if not of_stream:
                 work = client.consume(queue, counted, prefetch=self._prefetch, decode=decode)
             elif of_stream == {"point"}:
-                work = client.subscribe(queue, counted, point=options["point"], start="earliest", decode=decode)
+                work = client.subscribe(queue, counted, point=options["point"], decode=decode)
             else:
                 work = client.project(queue, handle=counted, **options)
             action = "drain-point" if of_stream else "drain"

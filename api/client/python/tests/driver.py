@@ -235,7 +235,7 @@ def read() -> Any:
     """Consumes or subscribes. The asyncio client returns an awaitable."""
     options: dict[str, Any] = {"concurrency": job.get("concurrency", 1)}
     if job["do"] == "subscribe":
-        options |= {"point": point or None, "start": "earliest", "partitions": job.get("partitions")}
+        options |= {"point": point or None, "start": None if point else "earliest", "partitions": job.get("partitions")}
         options |= {"auto_commit": not job.get("manual"), "report_failures": job.get("report", False)}
     if job.get("typed"):
         options["decode"] = order

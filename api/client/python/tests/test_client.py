@@ -228,7 +228,8 @@ def test_only_another_subscriber_takes_the_point(broker: Broker, name: str) -> N
             async def handle(message: Message) -> None:
                 got.put_nowait(message.payload)
 
-            subscription = asyncio.create_task(client.subscribe(name, handle, point="p", start="earliest"))
+            await client.call("PUT", "/v1/streams/{name}/points/p", {}, name=name)  # not single-active
+            subscription = asyncio.create_task(client.subscribe(name, handle, point="p"))
             await client.publish(name, 1)
             assert await got.get() == 1
             # An earlier connection of the subscription reaches the broker late.
@@ -244,7 +245,7 @@ def test_only_another_subscriber_takes_the_point(broker: Broker, name: str) -> N
                 await asyncio.sleep(0.05)
 
             other = asyncio.create_task(client.subscribe(name, handle, point="p"))
-            with pytest.raises(leat.Error, match="point_taken"):
+            with pytest.raises(leat.Error, match="point_taken.*singleActive"):
                 await subscription
             other.cancel()
 

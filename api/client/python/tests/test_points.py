@@ -19,6 +19,31 @@ from test_contract import CLIENTS, Stage, eventually, together
 POINT = "streams/{name}/points/p"
 
 
+def a_rolling_deployment_handles_each_message_once(s: Stage) -> None:
+    """With the defaults, the point begins at the earliest message, and is single-active."""
+    s.declare("stream")
+    ids = s.publish(*[""] * 20)
+    old = s.start("subscribe")
+    old.says(20, "end", "id")
+    new = s.start("subscribe")
+    eventually(lambda: "waiting as a standby" in new.err.read_text())
+    ids += s.publish(*[""] * 20)
+    old.says(21, "end", "id")
+    old.stop()
+    ids += s.publish("")
+    eventually(lambda: ids[-1] in new.said("end", "id"))
+    assert old.said("end", "id") + new.said("end", "id") == ids
+
+
+def a_point_at_the_earliest_message_begins_when_its_reader_comes(s: Stage) -> None:
+    s.declare("stream", retention={"messages": 2})
+    s.call("PUT", POINT, {})
+    s.call("POST", POINT + "/reset", {"from": "earliest"})
+    ids = s.publish(*[""] * 5)
+    eventually(lambda: s.point()["next"] == 3)
+    assert s.start("subscribe").says(2, "end", "id") == ids[3:]
+
+
 def a_late_commit_does_not_undo_a_reset(s: Stage) -> None:
     s.declare("stream")
     s.publish("")
@@ -264,6 +289,8 @@ def a_reconnect_before_the_first_message_skips_nothing(s: Stage) -> None:
 @pytest.mark.parametrize(
     "scenario",
     [
+        a_rolling_deployment_handles_each_message_once,
+        a_point_at_the_earliest_message_begins_when_its_reader_comes,
         a_late_commit_does_not_undo_a_reset,
         a_late_failure_does_not_undo_a_reset,
         a_paused_reader_starts_no_handler,

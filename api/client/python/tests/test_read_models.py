@@ -144,6 +144,7 @@ def a_group_outlasts_killed_connections(s: Stage) -> None:
 
 def a_reader_that_lost_its_point_cannot_commit(s: Stage) -> None:
     s.declare("stream")
+    s.call("PUT", POINT, {})  # not single-active
     s.publish("commit", until=str(s.gate))
     reader = s.start("subscribe", manual=True)
     reader.says(1, "begin", "id")

@@ -23,7 +23,7 @@ export interface SubscribeOptions {
   signal?: AbortSignal
   /** The replication point that stores this consumer's offset. After a crash, uncommitted messages are redelivered. */
   point?: string
-  /** Where to begin: earliest, latest, an offset or a time. An existing point takes precedence. Default: latest. */
+  /** Where to begin: earliest, latest, an offset or a time. An existing point takes precedence. Default: earliest with a point, else latest. */
   from?: string | number
   /** The epoch of the offset in from. If the stream has another one, it is refused. */
   epoch?: number
@@ -229,7 +229,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   }
 
   protected override query() {
-    const { point, from, key, partitions, epoch } = this.options
+    const { point, from = point ? 'earliest' : undefined, key, partitions, epoch } = this.options
     // On reconnect, resume after the last received message. A replication point overrides that offset, which then only
     // lets the broker detect messages lost in a database restore.
     const place = this.epoch ? { epoch: this.epoch, from: this.received, reader: this.reader, log: this.log } : { epoch, from }

@@ -164,7 +164,7 @@ export class TestBroker {
       }
       return pool
         ? this.client.project(channel, point ?? '', counted, { ...others, pool: pool as Orm, signal, decode })
-        : this.client.subscribe(channel, counted, { point, from: 'earliest', signal, decode })
+        : this.client.subscribe(channel, counted, { point, signal, decode })
     }
     const both = [work(), this.call(point === undefined ? 'drain' : 'drain-point', { channel, point }, signal)]
     try {

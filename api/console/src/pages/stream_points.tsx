@@ -154,9 +154,6 @@ function Detail({ point }: { point: Point }) {
       {point.retrying?.map((retry) => (
         <Retry key={retry.partition} of={retry} point={point} />
       ))}
-      {point.singleActive && partitions.length > 0 && (
-        <Note kind="warn">Single-active has no effect, because each partition can have its own active reader.</Note>
-      )}
       {point.expectedWait && <p>Messages may wait for {point.expectedWait} before an alert fires.</p>}
       {point.match && <p>The readers get only messages {describeMatch(point.match)}.</p>}
       {point.singleActive && partitions.length === 0 && <p>One reader is active. Any others wait, and are not listed.</p>}
@@ -281,7 +278,7 @@ function SingleActive({ checked }: { checked?: boolean }) {
 function Create({ stream, points }: { stream: string; points: Point[] }) {
   const may = useRights()
   const [point, setPoint] = useState('')
-  const [from, setFrom] = useState('latest')
+  const [from, setFrom] = useState('earliest')
   const [partitions, setPartitions] = useState(1)
   const exists = points.some((p) => p.point === point)
   return (

@@ -68,7 +68,7 @@ func pointCreateCommand(c *cli) *cobra.Command {
 		Use:   "create <stream> <point>",
 		Short: "Create a point; an existing point does not move",
 	}
-	start := addPointStartFlags(cmd, "latest")
+	start := addPointStartFlags(cmd, "earliest")
 	partitions := cmd.Flags().Int("partitions", 0, "2 to 64 partitions make a consumer group, whose members share the stream by routing key; an existing point may have any multiple (default 1)")
 	singleActive := cmd.Flags().Bool("single-active", false, singleActiveUsage)
 	expectedWait := cmd.Flags().Duration("expected-wait", 0, pointWaitUsage)
@@ -119,6 +119,7 @@ func pointResetCommand(c *cli) *cobra.Command {
 			"they connect again.\n\n" + projectorResetNote,
 	}
 	start := addPointStartFlags(cmd, "")
+	cmd.Flags().BoolVar(&start.KeepAhead, "keep-ahead", false, "with --from earliest: move only the partitions that retention has overtaken")
 	rejectRepeatedFlags(cmd, "from", "epoch")
 	cmd.RunE = c.withBroker(func(c *call) error {
 		if start.From == "" {
@@ -126,7 +127,7 @@ func pointResetCommand(c *cli) *cobra.Command {
 		}
 		c.warnIfTrimmed(c.args[0], start.From)
 		point, err := c.broker.ResetPoint(c.ctx(), c.args[0], c.args[1], *start)
-		if err == nil && !c.machineReadable && start.From != "latest" {
+		if err == nil && !c.machineReadable && start.From != "latest" && !start.KeepAhead {
 			fmt.Fprintln(c.errOut, "note:", projectorResetNote)
 		}
 		return c.printPoint(&point, err)
@@ -206,9 +207,9 @@ func retryText(p *api.Point, r domain.PointRetry) string {
 	return fmt.Sprintf("offset %d, attempt %d of %d failed", r.Offset, r.Attempts, p.MaxAttempts)
 }
 
-// singleActiveWarning returns a warning if the point has several active readers although it is single-active.
-func singleActiveWarning(p *api.Point) string {
-	if !p.SingleActive || len(p.Partitions) < 2 {
+// singleActiveWarning returns a warning if the command makes a point single-active that has several active readers.
+func (c *call) singleActiveWarning(p *api.Point) string {
+	if !c.cmd.Flags().Changed("single-active") || !p.SingleActive || len(p.Partitions) < 2 {
 		return ""
 	}
 	return fmt.Sprintf("single-active has no effect, because each of the %d partitions can have its own active reader", len(p.Partitions))
@@ -220,7 +221,7 @@ func (c *call) printPoint(p *api.Point, err error) error {
 		return err
 	}
 	c.warn(p.Point, p.Warning)
-	c.warn(p.Point, singleActiveWarning(p))
+	c.warn(p.Point, c.singleActiveWarning(p))
 	return c.show(p, func(t *table) {
 		t.row("stream", p.Stream)
 		t.row("point", p.Point)

@@ -13,11 +13,11 @@ import (
 func checkPoints(t *testing.T, p *clitest.Process) {
 	p.Leat("channel", "declare", "flow", "--kind", "stream")
 	p.Exits(exitOK, "{\"payload\":0}\n{\"payload\":1}\n{\"payload\":2}\n", "publish", "flow", "--ndjson")
-	require.Regexp(t, `next +3\n`, p.Leat("point", "create", "flow", "end"))
-	made := clitest.Value[api.Point](p, "point", "create", "flow", "billing", "--from", "earliest")
+	require.Regexp(t, `next +3\n`, p.Leat("point", "create", "flow", "end", "--from", "latest"))
+	made := clitest.Value[api.Point](p, "point", "create", "flow", "billing")
 	require.EqualValues(t, 3, made.Lag)
 	require.Equal(t, made.CreatedAt, clitest.Value[api.Point](p, "point", "create", "flow", "billing").CreatedAt, "it exists")
-	require.Len(t, clitest.Value[api.Point](p, "point", "create", "flow", "group", "--partitions", "4").Partitions, 4)
+	require.Len(t, clitest.Value[api.Point](p, "point", "create", "flow", "group", "--partitions", "4", "--from", "latest").Partitions, 4)
 	require.Regexp(t, `billing +0 +3 +\d.*s +1 +0 +-\n(.*\n)*group +3 +0 +- +4 +0 +-\n`, p.Leat("point", "list", "flow"))
 
 	require.Regexp(t, `lag +1\n`, p.Leat("point", "commit", "flow", "billing", "1", "--epoch", made.Epoch.String()))

@@ -31,9 +31,9 @@ func tailCommand(c *cli) *cobra.Command {
 	}
 	var config client.SubscribeConfig
 	flags := cmd.Flags()
-	flags.StringVar(&config.From, "from", "", "where to begin: earliest, latest, an offset, a time, or an age such as 15m (default latest); an existing point has precedence")
+	flags.StringVar(&config.From, "from", "", "where to begin: earliest, latest, an offset, a time, or an age such as 15m (default earliest with --point, otherwise latest); an existing point has precedence")
 	flags.Int64Var((*int64)(&config.Epoch), "epoch", 0, "refuse to read if the stream has another epoch (default: any epoch)")
-	flags.StringVarP(&config.Point, "point", "p", "", "replication point to continue from and to commit to; it is created if it does not exist")
+	flags.StringVarP(&config.Point, "point", "p", "", "replication point to continue from and to commit to; it is created, as a single-active one, if it does not exist")
 	flags.IntVar(&config.Partitions, "partitions", 0, "number of partitions of a group's point, 2 to 64")
 	flags.StringVar(&config.Member, "member", "", "name of this reader of the point (default: a random name)")
 	flags.StringVarP(&config.Key, "key", "k", "", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words")
@@ -77,9 +77,13 @@ func tail(c *call, config client.SubscribeConfig, count int) error {
 	config.FailFast = true
 	config.Logger = slog.New(slog.DiscardHandler) // the command prints its own notices
 	config.OnLost = n.reportDisconnected
+	from := config.From
+	if from == "" && config.Point != "" {
+		from = "earliest"
+	}
 	config.OnSubscribed = func(f api.SubscribedFrame) {
 		if !n.disconnected && !f.Resumed && f.First > 0 {
-			c.warnIfTrimmed(c.args[0], config.From)
+			c.warnIfTrimmed(c.args[0], from)
 		}
 		n.reportConnected(fmt.Sprintf("at offset %d", f.Next))
 	}

@@ -41,7 +41,7 @@ func TestTail(t *testing.T) {
 
 	// With a point, the next run continues. Messages that were not printed are not
 	// committed.
-	first := []string{"tail", "prices", "--point", "p", "--from", "earliest"}
+	first := []string{"tail", "prices", "--point", "p"}
 	require.Equal(t, 2, strings.Count(broker.Exits(exitOK, "", append(first, "-n", "2")...).Out, "\n"))
 	tailing := broker.Go("tail", "prices", "--point", "p", "-o", "json")
 	require.Eventually(t, func() bool { return strings.Contains(tailing.Output(), `"offset":2`) }, timeout, time.Millisecond)

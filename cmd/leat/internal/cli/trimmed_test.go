@@ -51,13 +51,13 @@ func TestAStartInTheTrimmedPartWarns(t *testing.T) {
 	// Leat fails at a warning. An existing point ignores --from.
 	p.Leat("point", "create", "sales", "totals", "--from", "earliest")
 	p.Leat("tail", "sales", "--point", "totals", "--from", "earliest", "--count", "1")
-	p.Leat("point", "create", "sales", "late")
+	p.Leat("point", "create", "sales", "late", "--from", "latest")
 
 	target := httptest.NewServer(http.NotFoundHandler())
 	defer target.Close()
 	defer target.CloseClientConnections()
 	to := "nats://" + target.Listener.Addr().String() + "/SALES"
-	file := `{"points": [{"stream": "sales", "point": "a", "from": "earliest"}, {"stream": "sales", "point": "b"},
+	file := `{"points": [{"stream": "sales", "point": "a"}, {"stream": "sales", "point": "b", "from": "latest"},
 		{"stream": "sales", "point": "totals", "from": "earliest", "maxAttempts": 9}], "mirrors": {"m": {"stream": "sales", "target": "` + to + `"}}}`
 	require.Regexp(t, `^warning: configuration: taken over .*: point sales "totals"\n`+
 		`warning: sales "a"`+warning+`warning: sales "b": starts at .*\nwarning: m`+warning+"$", p.Exits(exitOK, file, "config", "apply", "-").Errs)

@@ -208,7 +208,7 @@ async function subscribe(): Promise<void> {
   const options = {
     signal,
     point: point || undefined,
-    from: 'earliest',
+    from: point ? undefined : 'earliest',
     partitions: job.partitions,
     autoCommit: !job.manual,
     reportFailures: job.report,

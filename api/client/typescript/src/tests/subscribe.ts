@@ -168,9 +168,11 @@ test('subscribe ends with the reason if it cannot go on', async () => {
     { code: 'offset_ahead' },
   )
   const stop = new AbortController()
+  const path = { name: 'prices', point: 'one' }
+  await leat.call('put', '/v1/streams/{name}/points/{point}', { path, body: { from: '2999' } }) // not single-active
   const first = leat.subscribe('prices', () => {}, { point: 'one' })
-  const taken = assert.rejects(first, { code: 'point_taken' })
-  await until(async () => (await next('prices', 'one').catch(() => 0)) === 3000)
+  const taken = assert.rejects(first, { code: 'point_taken', message: /singleActive/ })
+  await until(async () => (await next('prices', 'one')) === 3000)
   const second = leat.subscribe('prices', () => {}, { point: 'one', signal: stop.signal })
   await taken
   stop.abort()
