@@ -25,7 +25,7 @@ export default defineConfig({
   // other by relative URLs and full export names. For caching, the broker serves them under a path with their version.
   base: './',
   build: {
-    target: 'es2023',
+    target: 'es2026',
     assetsInlineLimit: 0,
     license: { fileName: 'licenses.txt' }, // for .ci/notices
     modulePreload: { polyfill: false },

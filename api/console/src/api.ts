@@ -144,7 +144,7 @@ const interruptedPrefix = 'error: '
 /** Reads a streamed response with one line per step, and returns the last line. */
 async function lastLine<T>(response: Response, step: (soFar: T) => void): Promise<string> {
   const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader()
-  for (let last = '', rest = ''; ; ) {
+  for (let last = '', rest = ''; ;) {
     const { done, value } = (await reader?.read()) ?? { done: true }
     const lines = (rest + (value ?? '')).split('\n')
     rest = lines.pop() as string

@@ -105,7 +105,7 @@ class Bytes {
 
   async line(): Promise<string> {
     const decoder = new TextDecoder()
-    for (let text = ''; ; ) {
+    for (let text = ''; ;) {
       await this.fill()
       const end = this.unread.indexOf(10) + 1
       text += decoder.decode(this.split(end || this.unread.length), { stream: true })
@@ -116,7 +116,7 @@ class Bytes {
   }
 
   async *take(length: number): AsyncGenerator<Uint8Array> {
-    for (let left = length; left > 0; ) {
+    for (let left = length; left > 0;) {
       await this.fill()
       const piece = this.split(left)
       left -= piece.length

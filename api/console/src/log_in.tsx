@@ -22,7 +22,7 @@ export function LogIn() {
     const form = new FormData(event.currentTarget as HTMLFormElement)
     const name = String(form.get('name'))
     const secret = String(form.get('secret'))
-    const basic = btoa(String.fromCharCode(...new TextEncoder().encode(`${name}:${secret}`)))
+    const basic = new TextEncoder().encode(`${name}:${secret}`).toBase64()
     try {
       await call('post', '/v1/session', {}, { headers: { Authorization: name ? `Basic ${basic}` : `Bearer ${secret}` } })
       setError(undefined)

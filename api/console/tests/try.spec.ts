@@ -1,5 +1,5 @@
 import { execFileSync } from 'node:child_process'
-import { mkdtemp, rm, writeFile } from 'node:fs/promises'
+import { mkdtempDisposable, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { Locator, Page } from '@playwright/test'
@@ -43,9 +43,9 @@ async function run(broker: Broker, section: Locator, language: (typeof languages
 }
 
 async function withFile(name: string, text: string, use: (file: string) => Promise<string>): Promise<string> {
-  const folder = await mkdtemp(join(tmpdir(), 'leat-line-'))
-  await writeFile(join(folder, name), text)
-  return use(join(folder, name)).finally(() => rm(folder, { recursive: true }))
+  await using folder = await mkdtempDisposable(join(tmpdir(), 'leat-line-'))
+  await writeFile(join(folder.path, name), text)
+  return await use(join(folder.path, name))
 }
 
 /** Makes one file for Node.js of a program and the source of the TypeScript client. */
@@ -56,7 +56,7 @@ async function bundle(file: string): Promise<string> {
     configFile: false,
     logLevel: 'error',
     resolve: { alias: { 'leat-client': join(root, 'api/client/typescript/src/index.ts') } },
-    build: { ssr: file, outDir, target: 'node20', rolldownOptions: { output: { entryFileNames: 'main.mjs' } } },
+    build: { ssr: file, outDir, target: 'node26', rolldownOptions: { output: { entryFileNames: 'main.mjs' } } },
   })
   return join(outDir, 'main.mjs')
 }

@@ -1,1 +1,1 @@
-import{Note as e,count as t,u as n}from"./index.js";function r({of:r=[],children:i}){let a=r.map(e=>e?.map(t).join(` to `));return a.length===0?null:n(e,{kind:`warn`,children:[`Positions `,a.join(`, `),` are missing from the log. `,i]})}export{r as Gaps};
+import{Note as e,a,count as n}from"./index.js";function r({of:r=[],children:i}){let t=r.map(e=>e?.map(n).join(` to `));return t.length===0?null:a(e,{kind:`warn`,children:[`Positions `,t.join(`, `),` are missing from the log. `,i]})}export{r as Gaps};

@@ -25,4 +25,4 @@ func main() {
 	${[...T,...e].join(`
 	`)}
 }
-`}function D(e){let t=``;for(let n of new TextEncoder().encode(e))t+=String.fromCharCode(n);return btoa(t)}export{D as base64,f as isJSON,m as pollLines,p as publishLines,h as settleLines};
+`}function D(e){return new TextEncoder().encode(e).toBase64()}export{D as base64,f as isJSON,m as pollLines,p as publishLines,h as settleLines};

@@ -125,7 +125,7 @@ function Verify({ dropped }: { dropped: boolean }) {
     const sum: Check = { expect, events: 0, seals: 0, to: 0, met: false, faults: [], missing: [], state: 'running' }
     setCheck({ ...sum })
     try {
-      for (let cursor: string | undefined = ''; cursor !== undefined; ) {
+      for (let cursor: string | undefined = ''; cursor !== undefined;) {
         const page: Schemas['ChainPage'] = await call('post', '/v1/log/verify', {
           query: { cursor: cursor || undefined, expect: expect || undefined },
         })

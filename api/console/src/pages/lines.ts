@@ -232,9 +232,5 @@ func main() {
 
 /** Writes the UTF-8 bytes of a text in base64. */
 export function base64(text: string): string {
-  let bytes = ''
-  for (const byte of new TextEncoder().encode(text)) {
-    bytes += String.fromCharCode(byte)
-  }
-  return btoa(bytes)
+  return new TextEncoder().encode(text).toBase64()
 }

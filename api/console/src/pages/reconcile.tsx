@@ -26,7 +26,7 @@ type Difference = Schemas['ReconciledMessage'] & { kind: (typeof kinds)[number] 
 async function reconcile(body: Schemas['ReconcileRequest'], signal: AbortSignal) {
   const pages: Schemas['Reconciliation'][] = []
   const differences: Difference[] = []
-  for (let cursor: string | undefined; ; ) {
+  for (let cursor: string | undefined; ;) {
     const page = await call('post', '/v1/reconcile', { body: { ...body, cursor } }, { signal })
     pages.push(page)
     differences.push(...kinds.flatMap((kind) => page[kind].map((m) => ({ ...m, kind }))))

@@ -31,7 +31,7 @@ export function Chart({
   write?: (value: number) => string
 }) {
   const box = useRef<HTMLDivElement>(null)
-  const plot = useRef<uPlot>()
+  const plot = useRef<uPlot>(undefined)
   const data: uPlot.AlignedData = [times, ...series.map((s) => (s.sparse ? withoutZeros(s.values) : s.values))]
   const shape = series.map((s) => `${s.name} ${s.colour}`).join()
   const dark = useDark() // redraw on a theme change: a canvas does not update its colours itself

@@ -55,7 +55,7 @@ export function interruption(fault: Refusal, signal: AbortSignal, done: string, 
 export function Command({ label, title = label, allowed, danger, disabled, over, stoppable, children, run }: CommandProps) {
   const [query] = useSearchParams()
   const dialog = useRef<HTMLDialogElement>(null)
-  const shownDialog = useRef<HTMLDialogElement>()
+  const shownDialog = useRef<HTMLDialogElement>(undefined)
   const [open, setOpen] = useState(false)
   const [running, setRunning] = useState<AbortController>()
   const [text, setText] = useState<ComponentChildren>()

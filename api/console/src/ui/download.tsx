@@ -56,7 +56,7 @@ export function Download(list: List) {
   const [size, setSize] = useState<number>()
   const [warning, setWarning] = useState('')
   const [separator, setSeparator] = useState(() => localStorage.getItem('separator') ?? 'comma')
-  const running = useRef<AbortController>()
+  const running = useRef<AbortController>(undefined)
   useEffect(() => () => running.current?.abort(), [])
   async function download() {
     running.current = new AbortController()

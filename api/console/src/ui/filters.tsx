@@ -100,9 +100,10 @@ export function Filter({ name, label, hint, type = 'text', children, ...more }: 
       </Field>
     )
   }
+  // Preact's types pair each type of input with its ARIA roles, and so accept no union of types.
   return (
     <Field name={label} hint={hint}>
-      <input name={name} type={type} step={1} value={text} onInput={read} onKeyUp={read} {...more} />
+      <input name={name} type={type as 'text'} step={1} value={text} onInput={read} onKeyUp={read} {...more} />
     </Field>
   )
 }

@@ -38,7 +38,7 @@ export function useAwaited(query: UseQueryResult<unknown, Refusal>): void {
   const failed = !!error && (error.status < 400 || error.status >= 500 || error.status === 429)
   const loading = fetchStatus !== 'idle'
   // A cached response that was recent enough stays valid during a later poll, which would otherwise swallow a click.
-  const accepted = useRef<number>()
+  const accepted = useRef<number>(undefined)
   if (isEnabled && !loading && !isPlaceholderData) {
     accepted.current = dataUpdatedAt
   }

@@ -62,7 +62,7 @@ const notable = [
 
 /** Finds an event of a channel. A page of the log can be empty before its end. */
 async function find(query: { channel: string; since?: string; until?: string; order: string; kind?: string }) {
-  for (let cursor: string | undefined; ; ) {
+  for (let cursor: string | undefined; ;) {
     const { events, nextCursor } = await call('get', '/v1/events', { query: { ...query, limit: 1, payload: false, cursor } })
     if (events[0] || !nextCursor) {
       return events[0]

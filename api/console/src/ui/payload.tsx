@@ -15,7 +15,10 @@ const shown = 20_000 // characters shown until the user expands the text
 
 /** Shows a payload as what it is: JSON that folds, text, or bytes. */
 export function Payload({ of, name = 'Payload' }: { of: Stored; name?: string }) {
-  const data = useMemo(() => (of.payloadBase64 === undefined ? undefined : bytesOf(of.payloadBase64)), [of.payloadBase64])
+  const data = useMemo(
+    () => (of.payloadBase64 === undefined ? undefined : Uint8Array.fromBase64(of.payloadBase64)),
+    [of.payloadBase64],
+  )
   if (data) {
     const text = decode(data)
     if (text !== undefined && of.payload !== undefined) {
@@ -78,12 +81,10 @@ export function Content({ of }: { of: Stored & { headers?: unknown } }) {
   )
 }
 
-const bytesOf = (base64: string) => Uint8Array.from(atob(base64), (c) => c.charCodeAt(0))
-
 /** Returns the whole payload as text. There is none for an erased payload, and for bytes that are no text. */
 export function textOf(of: Stored): string | undefined {
   if (of.payloadBase64 !== undefined) {
-    return decode(bytesOf(of.payloadBase64))
+    return decode(Uint8Array.fromBase64(of.payloadBase64))
   }
   return of.payload === undefined ? undefined : write(of.payload)
 }
@@ -92,7 +93,7 @@ export function textOf(of: Stored): string | undefined {
 export function Beginning({ of }: { of: Stored }) {
   const { payload, payloadBase64, payloadSize } = of
   const size = payloadSize ?? ((payloadBase64?.length ?? 0) * 3) / 4
-  const text = size > 300 && payloadBase64 ? decode(bytesOf(payloadBase64.slice(0, 400)), true) : textOf(of)
+  const text = size > 300 && payloadBase64 ? decode(Uint8Array.fromBase64(payloadBase64.slice(0, 400)), true) : textOf(of)
   if (text) {
     return <code>{text.slice(0, 300)}</code>
   }

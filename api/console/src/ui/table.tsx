@@ -17,7 +17,7 @@ export function Table({
 }: {
   label: string
   head: (string | VNode)[]
-  scroll?: { ref: RefObject<HTMLDivElement>; onScroll: () => void }
+  scroll?: { ref: RefObject<HTMLDivElement | null>; onScroll: () => void }
   stacked?: boolean
   children: ComponentChildren[]
   empty: ComponentChildren
