@@ -93,6 +93,7 @@ def lint(folders: list[Path]) -> None:
         if (folder / "package.json").exists():
             biome = ROOT / "api/client/typescript/node_modules/.bin/biome"
             run(folder, biome, "check", "--error-on-warnings", f"--config-path={ROOT / 'api/console'}", "src")
+            run(folder, "npm", "run", "--silent", "check")
         elif (folder / "requirements.txt").exists():
             python[folder] = ["shop"]
     run(ROOT, sys.executable, "-m", "ruff", "check", "--config", ".ci/ruff.toml", *python)

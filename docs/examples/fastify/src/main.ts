@@ -1,8 +1,8 @@
 import { drizzle } from 'drizzle-orm/node-postgres'
 import { migrate } from 'drizzle-orm/node-postgres/migrator'
 import { Client } from 'leat-client'
-import { OrderPlaced } from './events.js'
-import { billing, inbox, project } from './worker.js'
+import { OrderPlaced } from './events.ts'
+import { billing, inbox, project } from './worker.ts'
 
 const {
   LEAT_URL = 'http://127.0.0.1:8080',
@@ -30,7 +30,7 @@ if (role === 'migrate') {
   await migrate(db, { migrationsFolder: 'drizzle' })
   await inbox.create(db)
 } else if (role === 'web') {
-  const { web } = await import('./web.js')
+  const { web } = await import('./web.ts')
   await web(client, db).listen({ host: '127.0.0.1', port: Number(PORT), signal })
 } else if (role === 'worker') {
   await Promise.all([
@@ -38,5 +38,5 @@ if (role === 'migrate') {
     project(client, db, signal),
   ])
 } else {
-  throw new Error('usage: main.js migrate | web | worker')
+  throw new Error('usage: main.ts migrate | web | worker')
 }

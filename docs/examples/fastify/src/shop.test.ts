@@ -3,9 +3,9 @@ import { type TestContext, test } from 'node:test'
 import { drizzle } from 'drizzle-orm/node-postgres'
 import { migrate } from 'drizzle-orm/node-postgres/migrator'
 import { message, TestBroker } from 'leat-client/testing'
-import { OrderPlaced } from './events.js'
-import { web } from './web.js'
-import { billing, inbox, project } from './worker.js'
+import { OrderPlaced } from './events.ts'
+import { web } from './web.ts'
+import { billing, inbox, project } from './worker.ts'
 
 const order: OrderPlaced = { type: 'OrderPlaced.v2', order: 'ann-1', cents: 500 }
 

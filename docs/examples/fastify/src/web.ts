@@ -2,8 +2,8 @@ import { eq } from 'drizzle-orm'
 import type { NodePgDatabase } from 'drizzle-orm/node-postgres'
 import Fastify from 'fastify'
 import { type Client, type History, LeatError } from 'leat-client'
-import { OrderPlaced } from './events.js'
-import { customers } from './schema.js'
+import { OrderPlaced } from './events.ts'
+import { customers } from './schema.ts'
 
 const creditLimit = 100_000
 const newOrder = { type: 'object', required: ['cents'], properties: { cents: { type: 'integer', minimum: 1 } } }

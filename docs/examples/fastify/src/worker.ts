@@ -1,8 +1,8 @@
 import { sql } from 'drizzle-orm'
 import type { NodePgDatabase } from 'drizzle-orm/node-postgres'
 import { type Client, type Delivery, Inbox, Snooze } from 'leat-client'
-import { OrderPlaced } from './events.js'
-import { customers, invoices } from './schema.js'
+import { OrderPlaced } from './events.ts'
+import { customers, invoices } from './schema.ts'
 
 export const inbox = new Inbox('billing', 'messaging.leat_inbox')
 
