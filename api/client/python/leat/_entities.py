@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 import base64
-import copy
-import logging
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from typing import Any
 
-from leat._compat_sharing import Sharing
+from leat._clones import require_clone
 from leat._history import History
 from leat._message import Message
 from leat._payload import is_json, parse
-from leat._snapshots import Snapshots
+from leat._snapshots import Snapshots, fold_new
 from leat._values import Duration, seconds
 from leat.types import Published
-
-log = logging.getLogger("leat")
 
 LOADS_AFTER_CONFLICT = 2
 """how many loads in a row have to find a key unchanged by other processes, before the cache is used for it again"""
@@ -39,8 +36,6 @@ class Entity:
     """the number of updates that still have to load first"""
     unsaved: int
     """the number of events after the latest snapshot"""
-    shares: bool = False
-    """whether the default copy has left supposed constants in its state"""
 
 
 class EntityCache:
@@ -63,41 +58,45 @@ class EntityCache:
     ) -> None:
         """
         :param fold: returns the state after an event. It may change the state that it gets.
-        :param initial: the state before the first event, which is copied for each key.
+        :param initial: the state before the first event, which clone copies for each key.
         :param snapshots: instead of fold and initial. Loads then start at the latest snapshot.
         :param max_keys: the most keys to remember. The least recently used one is forgotten first.
         :param ttl: how long after its last load a key is loaded again.
-        :param make_initial: returns a new state for a key, instead of initial. It needs clone.
+        :param make_initial: returns a new state for a key, instead of initial.
         :param clone: returns a copy of a state that shares nothing that fold or decide changes, as copy.deepcopy does.
-            Without it, the client guesses which parts are constants, and shares them.
+            It is required unless every state is a scalar, such as a number, a string or None.
         """
-        if make_initial is not None and (snapshots or initial is not None or not (callable(make_initial) and clone)):
-            raise TypeError("make_initial is a function that needs clone, and replaces initial and snapshots")
-        if clone is not None and not callable(clone):
-            raise TypeError("clone must be a function that copies a state")
-        self._make_initial, self._clone = make_initial, clone
+        if make_initial is not None and (snapshots or initial is not None or not callable(make_initial)):
+            raise TypeError("make_initial is a function that replaces initial and snapshots")
         if snapshots and fold is None and initial is None:
-            fold, initial = snapshots.fold, snapshots.initial
+            fold, initial, make_initial = snapshots.fold, snapshots.initial, snapshots.make_initial
         elif snapshots or not callable(fold):
             raise TypeError("an EntityCache needs either fold and initial, or snapshots")
+        require_clone(make_initial() if make_initial and not clone else initial, clone, "the EntityCache")
         self._fold, self._initial, self._snapshots = fold, initial, snapshots
+        self._make_initial, self._clone = make_initial, clone
         self._max_keys, self._ttl = max_keys, seconds("ttl", ttl)
         if max_keys < 1 or self._ttl <= 0:
             raise ValueError("max_keys and ttl must be positive")
         self._entities: OrderedDict[tuple[str, str], Entity] = OrderedDict()
         """the least recently used first. Each operation on it is atomic, and a lock would not survive a fork"""
-        self._warned = False
+
+    def _copy(self, state: Any) -> Any:
+        require_clone(state, self._clone, "the EntityCache")  # a fold may turn a scalar into something else
+        return self._clone(state) if self._clone else state
 
 
 class Caching:
     """The cache's part in one update. It takes the key's entry out, so that no other update sees it change."""
 
-    def __init__(self, cache: EntityCache, stream: str, key: str, sharing: Sharing) -> None:
-        self.cache, self.name, self.sharing = cache, (stream, key), sharing
+    def __init__(self, cache: EntityCache, stream: str, key: str) -> None:
+        self.cache, self.name = cache, (stream, key)
         self.taken = cache._entities.pop(self.name, None)
         """never goes back, because a thread may still be changing its state after the update was cancelled"""
         self.entity: Entity | None = None
         """the entry to put back"""
+        self.state: Any = None
+        """a copy of the one that decide has got"""
         self.version = self.taken.history.version if self.taken else None
         """the last one that this process has seen"""
         self.loads_due = self.taken.loads_due if self.taken else 0
@@ -112,8 +111,7 @@ class Caching:
     def resume(self, remembered: History) -> History:
         """Returns the remembered history as decide gets it."""
         assert self.taken
-        state = self.sharing.copy_of(remembered.state) if self.taken.shares else remembered.state
-        return self._keep(self.taken, self._fold(remembered, state))
+        return self._keep(self.taken, self._fold(remembered, remembered.state))
 
     def load(self, history: History) -> History:
         """Returns a loaded history as decide gets it. With snapshots, it has its state already."""
@@ -128,13 +126,14 @@ class Caching:
         entity = Entity(history, time.monotonic() + cache._ttl, self.loads_due, unsaved)
         return self._keep(entity, history if snapshots else self._fold(history, self._initial()))
 
+    def fold_new(self, events: Iterable[Message]) -> None:
+        """Raises unless the cache could go on from the state that decide has got, with the events that it has returned."""
+        state = fold_new(self.cache._fold, self.cache._copy(self.state), events)
+        require_clone(state, self.cache._clone, "the EntityCache")
+
     def _initial(self) -> Any:
         cache = self.cache
-        if cache._make_initial:
-            return cache._make_initial()
-        if cache._clone:
-            return cache._clone(cache._initial)
-        return copy.deepcopy(cache._initial, self.sharing.lend(cache._initial, template=True))
+        return cache._make_initial() if cache._make_initial else cache._copy(cache._initial)
 
     def _fold(self, history: History, state: Any) -> History:
         for event in history.messages:
@@ -144,19 +143,10 @@ class Caching:
     def _keep(self, entity: Entity, history: History) -> History:
         """Keeps a copy that decide cannot change. A trimmed history is not kept: later updates have to see its gap."""
         history = replace(history, messages=[], snapshot=None)
+        self.state = self.cache._copy(history.state)
         if history.basis and all(gap["cause"] != "retention" for gap in history.gaps):
-            clone = self.cache._clone
-            constants = {} if clone else self.sharing.constants(history.state)
-            try:
-                state = clone(history.state) if clone else copy.deepcopy(history.state, dict(constants))
-                kept = replace(history, state=state, gaps=[gap.copy() for gap in history.gaps], messages=[])
-                self.entity = replace(entity, history=kept, shares=bool(constants))
-            except Exception as error:
-                if clone:
-                    raise
-                if not self.cache._warned:
-                    log.warning("%s: the state is not cached, because it cannot be copied: %s", self.name[0], error)
-                self.cache._warned = True
+            kept = replace(history, state=self.state, gaps=[gap.copy() for gap in history.gaps], messages=[])
+            self.entity = replace(entity, history=kept)
         return history
 
     def appended(self, stored: list[Published], request: bytes, log_id: str) -> None:
@@ -181,17 +171,23 @@ class Caching:
                 entities.popitem(last=False)
 
 
-def events_in(request: bytes, log_id: str, stored: Sequence[Any] = ()) -> list[Message]:
-    """Returns the events of a request as a load would. Without its results, they have no ids, offsets or times."""
+def provisional_results(version: int, count: int) -> list[dict[str, Any]]:
+    """Returns what the broker might assign to the events that follow a version."""
+    beyond_stored, now = 1 << 62, f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ}"  # a fold may insist on ascending ids
+    ids = ({"messageId": id, "originMessageId": id, "offset": id} for id in range(beyond_stored, beyond_stored + count))
+    return [each | {"version": version + n, "publishedAt": now} for n, each in enumerate(ids, 1)]
+
+
+def events_in(request: bytes, log_id: str, stored: Sequence[Any]) -> list[Message]:
+    """Returns the events of a request with these results, as a load would."""
     events = []
     for n, sent in enumerate(parse(request.decode(), "messages")["messages"]):
         content_type = "application/json" if "payload" in sent else "application/octet-stream"
-        fields: dict[str, Any] = {"contentType": content_type, "headers": {}, "messageId": 0}
+        fields: dict[str, Any] = {"contentType": content_type, "headers": {}}
         fields |= {name: value for name, value in sent.items() if not name.startswith(("expected", "dedupId"))}
         if "payload" in fields and not is_json(fields["contentType"]):  # the broker returns its text as bytes
             fields["payloadBase64"] = base64.b64encode(fields.pop("payload").text.encode()).decode()
-        if stored:
-            fields |= {name: stored[n][name] for name in ASSIGNED}
+        fields |= {name: stored[n][name] for name in ASSIGNED}
         events.append(Message.of(fields, log=log_id))
         events[-1].headers.pop("leat-log", None)  # the broker does not store it
     return events

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import copy
 import json
 import logging
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, fields, is_dataclass, replace
 from typing import Any
 
-from leat._compat_copies import copy_of
 from leat._decoders import Decoder, converter
-from leat._errors import Error
+from leat._errors import Error, Nack, reason
 from leat._history import History, Snapshot
 from leat._message import Message
-from leat._payload import dumps
+from leat._payload import PayloadError, decode, dumps
 from leat._time_limit import TimeLimit
 from leat._transport import Transport
 
@@ -27,24 +26,33 @@ class Snapshots:
     """How update derives the state of a key from its events, and where it keeps snapshots of that state."""
 
     stream: str
-    """a versioned stream for the snapshots. Use a new one when the fold or the form of the state changes"""
+    """a versioned stream for the snapshots. Use a new one when the fold changes. A snapshot whose fields do not match
+    the state's type is ignored and replaced"""
     _: KW_ONLY
     fold: Callable[[Any, Message], Any]
-    """returns the state after an event. It may change the state that it gets"""
+    """returns the state after an event. It may change the state that it gets. If it raises for a new event, none is
+    stored"""
     initial: Any = None
-    """the state before the first event"""
+    """the state before the first event. It has to be plain JSON: dicts, lists, strings, numbers, booleans and None"""
     every: int = 100
     """the number of events after which a new snapshot is stored"""
     decode: Decoder | None = None
     """rebuilds a state from its JSON, if it is more than dicts, lists, strings and numbers. See decode of consume"""
     make_initial: Callable[[], Any] | None = None
-    """returns a new state for a key, instead of initial. The client then copies no state for the fold"""
+    """returns a new state for a key, instead of initial. The state may be of any type"""
 
     def __post_init__(self) -> None:
         if self.every < 1:
             raise ValueError("every must be at least 1")
         if self.make_initial is not None and (self.initial is not None or not callable(self.make_initial)):
             raise TypeError("make_initial is a function that replaces initial")
+        if self.decode:
+            converter(self.decode)  # refuses what is no decoder
+        if not is_plain_json(self.initial):
+            raise TypeError(
+                "initial has to be plain JSON. For any other state, pass a function that returns a new one instead, "
+                f"as in make_initial=lambda: {type(self.initial).__qualname__}(...)"
+            )
 
 
 class Folding:
@@ -54,38 +62,81 @@ class Folding:
         self.client, self.snapshots, self.key = client, snapshots, key
         self.version = 0
         """of the key in the stream of snapshots"""
-        self.fresh: object = None
+        self.fresh: Any = None
         """the payload of a new snapshot"""
         self.loaded = ""
-        """the JSON of the latest snapshot's state, if there is a make_initial"""
+        """the JSON of the latest snapshot's state"""
+        self.misfit = ""
+        """why that state does not match the state's type, if it does not"""
+        self.after_snapshot, self.events = False, list[Message]()
+        """what the state that decide has got was folded from"""
 
     async def load(self) -> Snapshot | None:
-        """Returns the latest snapshot, unless it cannot be decoded."""
+        """Returns the latest snapshot, unless it is of another type of state."""
         query = {"name": self.snapshots.stream, "routingKey": self.key, "backwards": True, "limit": 1}
         page = await self.client.call("GET", "/v1/streams/{name}/keys/-", **query)
         self.version = page["version"]
-        with suppress(Exception):  # also whatever the application's decode raises
+        try:
             stored = page["messages"][0]["payload"]
-            self.loaded = dumps(stored["state"]) if self.snapshots.make_initial else ""
-            return Snapshot(int(stored["version"]), self._decode(stored["state"]), stored.get("basis"))
-        return None
+            version, self.loaded = int(stored["version"]), dumps(stored["state"])
+        except (LookupError, TypeError, ValueError):  # there is none
+            return None
+        try:
+            state = self._decode(json.loads(self.loaded))
+            self.misfit = self._compare_fields(stored, state)
+        except Exception as error:  # whatever the application's decode raises
+            self.misfit = f"decode: {type(error).__name__}: {reason(error)}"
+        return None if self.misfit else Snapshot(version, state, stored.get("basis"))
+
+    def _compare_fields(self, stored: dict[str, Any], state: Any) -> str:
+        """Names a field by which a snapshot differs from the state's type, if there is one."""
+        fields = Counter(paths_in(stored["state"]))
+        if self.snapshots.decode:
+            try:
+                again = Counter(paths_in(json.loads(dumps(state))))
+            except TypeError:  # the program only reads these snapshots, into a class that it cannot encode
+                return ""
+            lacking, unknown = set(again - fields), set(fields - again)
+        else:  # plain JSON has no type, but the initial state shows which fields have come and gone
+            now = set(self._initial_fields())
+            then = set(stored.get("initialFields", now))
+            lacking, unknown = now - then - fields.keys(), (then - now) & fields.keys()
+        return f"it lacks {min(lacking)}" if lacking else f"{min(unknown)} is unknown" if unknown else ""
+
+    def _initial_fields(self) -> list[str]:
+        return sorted({*paths_in(self._initial())})
+
+    def _initial(self) -> Any:
+        make = self.snapshots.make_initial
+        return make() if make else json.loads(dumps(self.snapshots.initial))
+
+    def _fold(self, events: Iterable[Message]) -> Any:
+        state = self._decode(json.loads(self.loaded)) if self.after_snapshot else self._initial()
+        for event in events:
+            state = self.snapshots.fold(state, event)
+        return state
+
+    def fold_new(self, events: Iterable[Message], decoded: Callable[[Message], Message]) -> None:
+        """Raises if the fold refuses an event that decide has returned."""
+        # decide may have changed its state, and with it the payloads that the fold has put there.
+        earlier = (replace(e, payload=decode(e.raw, e.fields.get("contentType"), e.headers)) for e in self.events)
+        fold_new(self.snapshots.fold, self._fold(map(decoded, earlier)), events)
 
     def fold(self, history: History) -> History:
         """Adds the state to a history. It encodes a new snapshot now, before decide can change the state."""
         self.fresh = None  # that of an earlier attempt may have data that has been erased since
-        if self.snapshots.make_initial:
-            state = self._decode(json.loads(self.loaded)) if history.snapshot else self.snapshots.make_initial()
-        else:
-            state = copy.deepcopy(history.snapshot.state if history.snapshot else self.snapshots.initial)
-        for event in history.messages:
-            state = self.snapshots.fold(state, event)
+        self.after_snapshot, self.events = history.snapshot is not None, [*history.messages]
+        state = self._fold(history.messages)
+        due = self.misfit or len(history.messages) >= self.snapshots.every
         # A snapshot of a trimmed history would hide the gap from later updates.
-        if len(history.messages) >= self.snapshots.every and all(gap["cause"] != "retention" for gap in history.gaps):
+        if due and all(gap["cause"] != "retention" for gap in history.gaps):
             try:
                 text = dumps(Snapshot(history.version, state, history.basis)).encode()
                 if not survives(state, self._decode(json.loads(text)["state"])):
                     raise ValueError("the state is not the same after encoding it as JSON: pass decode to Snapshots")
                 self.fresh = json.loads(text)
+                if not self.snapshots.decode and (initial_fields := self._initial_fields()):
+                    self.fresh["initialFields"] = initial_fields
             except Exception as error:
                 log.warning("%s: the snapshot was not stored: %s", self.snapshots.stream, error)
         return replace(history, state=state)
@@ -103,26 +154,50 @@ class Folding:
             if error.code != "version_conflict":  # after a conflict, a concurrent update has stored one
                 log.warning("%s: the snapshot was not stored: %s", self.snapshots.stream, error)
 
+    def advise(self, error: Exception) -> None:
+        """Says how to convert an ignored snapshot, if an update has failed because retention has removed its events."""
+        if isinstance(error, Error) and error.code == "history_trimmed":
+            error.detail += (
+                f", and its snapshot does not match the state's type ({self.misfit}). To convert the snapshot, load the "
+                f'last message of key {dumps(self.key)} in {self.snapshots.stream}, change its "state" to the new type, '
+                "keep the rest of its payload, and publish that to the same stream and key"
+            )
+
     def _decode(self, state: Any) -> Any:
-        decode = self.snapshots.decode
-        # An unknown field shows that the snapshot is of another form of the state, so the events have to be folded.
-        return converter(decode, ignore_unknown=False)(state, dumps(state).encode()) if decode else state
+        decoder = self.snapshots.decode
+        return converter(decoder)(state, dumps(state).encode()) if decoder else state
 
 
-def isolated(history: History, clone: Callable[[Any], Any]) -> History:
-    """Returns a history with a copy of its snapshot, so that decide cannot change the application's."""
-    if not history.snapshot:
-        return history
-    snapshot: Any = copy.copy(history.snapshot)  # keeps the application's own class
-    state = clone(original := snapshot.state)
-    try:
-        object.__setattr__(snapshot, "state", state)
-    except AttributeError:  # a named tuple, or a property without a setter
-        if hasattr(snapshot, "_replace"):
-            snapshot = snapshot._replace(state=state)
-        else:
-            snapshot = copy_of(snapshot, {id(original): state}, {})
-    return replace(history, snapshot=snapshot)
+def fold_new(fold: Callable[[Any, Message], Any], state: Any, events: Iterable[Message]) -> Any:
+    """Returns the state after events that are yet to be stored."""
+    for event in events:
+        try:
+            state = fold(state, event)
+        except Nack:
+            raise
+        except Exception as error:
+            raise PayloadError(f"fold: {type(error).__name__}: {reason(error)}") from error
+    return state
+
+
+def paths_in(value: Any, path: str = "state") -> Iterator[str]:
+    """Yields a path for each field of a JSON value, such as state.items[].price.
+
+    The elements of a list share their paths, because a set may be encoded in any order.
+    """
+    if isinstance(value, dict):
+        for name, member in value.items():
+            yield f"{path}.{name}"
+            yield from paths_in(member, f"{path}.{name}")
+    elif isinstance(value, list):
+        for element in value:
+            yield from paths_in(element, f"{path}[]")
+
+
+def is_plain_json(value: Any) -> bool:
+    with suppress(TypeError, ValueError):
+        return survives(value, json.loads(dumps(value)))
+    return False
 
 
 def survives(value: Any, decoded: Any) -> bool:

@@ -1,7 +1,6 @@
 from __future__ import annotations
 
 import dataclasses
-import logging
 import random
 import time
 import uuid
@@ -10,16 +9,16 @@ from functools import partial
 from typing import Any, TypeVar
 
 from leat._causes import Causes, causes_of
-from leat._compat_sharing import Sharing
+from leat._clones import isolated, require_clone
 from leat._decoders import Decoder, decoding
-from leat._entities import Caching, EntityCache, events_in
+from leat._entities import Caching, EntityCache, events_in, provisional_results
 from leat._errors import Error, Nack
 from leat._history import EventData, Snapshot, decode_event, key_of, load_after, load_from
 from leat._history import History as History
 from leat._message import Message, dumps, pauses
 from leat._payload import PayloadError, encode
 from leat._publisher import RETRY_FOR
-from leat._snapshots import Folding, Snapshots, isolated
+from leat._snapshots import Folding, Snapshots
 from leat._time_limit import TimeLimit
 from leat._tracing import current_span, with_trace
 from leat._transport import Transport, log_header
@@ -29,12 +28,6 @@ from leat.types import Point, PointOutcome, Published, Transaction, TransactionR
 T = TypeVar("T")
 Append = Callable[[int, str | None, Sequence[Any]], Awaitable[list[Published]]]
 """appends the payloads of a decision, with the version and the basis that it rests on"""
-log = logging.getLogger("leat")
-
-LIST_AS_PAYLOAD = (
-    "append to %s stores a list as one event. Pass *events to store each item as an event, "
-    "or leat.EventData(items) if the list is the payload"
-)
 
 
 async def retry_until_known(client: Transport, call: Callable[[], Awaitable[T]], lost: list[Error]) -> T:
@@ -66,11 +59,17 @@ def decoding_history(decode: Decoder | None) -> Callable[[History], History]:
     return lambda history: dataclasses.replace(history, messages=[*map(decoded, history.messages)])
 
 
-def check_events(decode: Decoder, request: bytes) -> None:
-    """Raises if a decoder refuses an event of a request. Once stored, that event would make every later load fail."""
+def check_events(
+    request: bytes, results: Sequence[Any], decode: Decoder | None, caching: Caching | None, folding: Folding | None
+) -> None:
+    """Raises if the decoder or the fold refuses a new event. Once stored, it would make every later update fail."""
+    decoded = decoding(decode) if decode else lambda event: event
     try:
-        for event in events_in(request, ""):
-            decoding(decode)(event)
+        new = [*map(decoded, events_in(request, "", results))]
+        if caching:
+            caching.fold_new(new)
+        elif folding:
+            folding.fold_new(new, decoded)
     except PayloadError as error:
         raise PayloadError(f"the new events were not stored: {error}") from error.__cause__
 
@@ -131,8 +130,8 @@ class EventStore(Transport):
         If the response is lost, it repeats the request for up to a minute. Only after an Error that is uncertain is it
         unknown whether the payloads were stored.
 
-        :param payloads: one argument for each event, so pass a list of events as `*events`. An EventData adds its own
-            headers. Without any, the call only checks the versions.
+        :param payloads: one argument for each event, so pass a list of events as `*events`. A list itself is refused,
+            unless it is in an EventData, which can also add headers. Without any, the call only checks the versions.
         :param expected_version: 0 for a new key.
         :param expected_basis: of the History with that version. Payloads are then also refused if an erasure or a
             restore has changed that history.
@@ -143,8 +142,11 @@ class EventStore(Transport):
         :param timeout: see publish.
         """
         limit = TimeLimit(self, timeout, idempotent=bool(dedup_id))
-        if len(payloads) == 1 and type(payloads[0]) in (list, tuple):
-            log.warning(LIST_AS_PAYLOAD, stream)
+        if any(isinstance(payload, list) or type(payload) is tuple for payload in payloads):
+            raise TypeError(
+                "append takes one argument for each event, not a list. Pass *events to store each item as an event, "
+                "or leat.EventData(items) to store the list as one"
+            )
         if expected_basis and not payloads:
             raise ValueError("expected_basis needs a payload")
         events = [event_of(payload) for payload in payloads]
@@ -236,16 +238,16 @@ class EventStore(Transport):
         :param snapshots: gives decide the key's state in History.state. The client folds only the events after the
             latest snapshot, and stores new snapshots. If it cannot, it logs that, and the update still succeeds.
         :param snapshot: one that you keep yourself, instead of snapshots; see load. Each call of decide gets a
-            copy of its state.
+            copy of its state, which clone makes.
         :param allow_trimmed: decide also if retention has removed messages. Otherwise that raises history_trimmed.
         :param dedup_id: names the command, so that it is stored once within the dedupWindow of the stream. Repeating
             it returns the first result, marked as duplicate, without calling decide, except on a cached state.
         :param caused_by: see publish.
         :param cache: gives decide the key's state in History.state, and no messages. If the cache has that state, the
             update appends without loading. It loads after all if decide raises, returns nothing, or is outdated.
-        :param decode: as in load. If it refuses a new event, nothing is stored.
+        :param decode: as in load. If it or the fold refuses a new event, update stores nothing, and raises PayloadError.
         :param clone: returns a copy of the state in snapshot that shares nothing that decide changes, as copy.deepcopy
-            does. Without it, the client guesses which parts are constants, and shares them.
+            does. It is required unless the state is a scalar, such as a number, a string or None.
         :param timeout: as in publish, for all loads, decisions and appends together. Client does not interrupt decide,
             but appends nothing once the time is over.
         """
@@ -257,21 +259,21 @@ class EventStore(Transport):
         snapshots = cache._snapshots if cache else snapshots
         if snapshots and (snapshot or snapshots.stream == stream):
             raise ValueError("snapshots needs a stream of its own, and cannot be given together with snapshot")
+        require_clone(snapshot.state if snapshot else None, clone, "update")
         key, decoded = key_of(key), decoding_history(decode)
         folding = Folding(self, snapshots, key) if snapshots else None
-        sharing = Sharing(decide, cache._fold) if cache else Sharing(decide)
-        caching = Caching(cache, stream, key, sharing) if cache else None
+        caching = Caching(cache, stream, key) if cache else None
 
         def decide_on_loaded(history: History) -> Any:
-            history = decoded(sharing.untouched(history))
-            history = folding.fold(history) if folding else isolated(history, clone or sharing.copy_of)
+            history = folding.fold(decoded(history)) if folding else isolated(decoded(history), clone)
             return decide(caching.load(history) if caching else history)
 
         async def append(version: int, basis: str | None, payloads: Sequence[Any]) -> list[Published]:
             events = [event_of(payload) for payload in payloads]
             body = self._append_body(key, events, version, basis=basis, dedup_id=dedup_id, caused_by=caused_by)
-            if decode is not None:
-                await self._decide(partial(check_events, decode, body))  # where decide runs, since decode may block
+            if decode is not None or caching or folding:  # where decide runs, since the application's functions may block
+                results = provisional_results(version, len(events))
+                await self._decide(partial(check_events, body, results, decode, caching, folding))
             try:
                 stored = await self._send_append(stream, body, dedup_id, True, limit)
             except Error as error:
@@ -284,19 +286,20 @@ class EventStore(Transport):
 
         async def decide_and_append() -> list[Published]:
             if caching and (remembered := caching.remembered()):
-                stored = await self._try_remembered(
-                    remembered, sharing, lambda: decide(caching.resume(decoded(sharing.untouched(remembered)))), append
-                )
+                stored = await self._try_remembered(remembered, lambda: decide(caching.resume(decoded(remembered))), append)
                 if stored and not (dedup_id and stored[0]["duplicate"]):  # the first call may have stored more events
                     return stored
                 caching.entity = None
             start = await retry_until_known(self, folding.load, []) if folding else snapshot
-            return await self._load_and_append(
-                stream, key, sharing, decide_on_loaded, append, start, allow_trimmed, dedup_id
-            )
+            return await self._load_and_append(stream, key, decide_on_loaded, append, start, allow_trimmed, dedup_id)
 
         try:
             stored = await limit.run(decide_and_append)
+        except Exception as error:
+            if folding and folding.misfit:
+                folding.advise(error)
+                await folding.store(limit)  # or an entity that refuses everything would be replayed for ever
+            raise
         finally:
             if caching:
                 caching.close()
@@ -304,19 +307,17 @@ class EventStore(Transport):
             await folding.store(limit)
         return stored
 
-    async def _try_remembered(
-        self, history: History, sharing: Sharing, decide: Callable[[], Any], append: Append
-    ) -> list[Published]:
+    async def _try_remembered(self, history: History, decide: Callable[[], Any], append: Append) -> list[Published]:
         """Appends a decision on a cached state. Returns nothing if the key has to be loaded first."""
         try:
-            payloads = await sharing.decide(self, decide)
+            payloads = await self._decide(decide)
         except Exception:  # a refusal counts only if the state is known to be current
             return []
         if not (isinstance(payloads, list | tuple) and payloads):
             return []
         try:
             return await append(history.version, history.basis, payloads)
-        except (PayloadError, Nack):  # the decoder's refusal, too
+        except (PayloadError, Nack):  # a refusal by the decoder or the fold, too
             return []
         except Error as error:
             if error.code not in ("version_conflict", "dedup_conflict"):
@@ -327,7 +328,6 @@ class EventStore(Transport):
         self,
         stream: str,
         key: str,
-        sharing: Sharing,
         decide: Callable[[History], Any],
         append: Append,
         snapshot: Snapshot | None,
@@ -346,7 +346,7 @@ class EventStore(Transport):
                 raise conflict
             if not allow_trimmed and any(gap["cause"] == "retention" for gap in history.gaps):
                 raise Error("history_trimmed", f"retention has removed a part of the history of {key} in {stream}")
-            payloads = await sharing.decide(self, partial(decide, history))
+            payloads = await self._decide(partial(decide, history))
             if not isinstance(payloads, list | tuple):
                 raise TypeError("decide must return a list of payloads")
             if not payloads:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import copy
+import dataclasses
 import itertools
 import json
 import os
@@ -336,7 +338,7 @@ INITIAL: list[int] = []
 
 
 def fold_account(account: dict[str, Any], event: leat.Message) -> dict[str, Any]:
-    account["amounts"].append(event.payload)
+    account["amounts"].append(int(event.payload))
     when, content_type = event.fields["publishedAt"], event.fields["contentType"]
     account["last"] = [event.version, event.id, event.offset, event.key, when, content_type, event.headers]
     return account
@@ -346,9 +348,45 @@ LIMITS = job.get("cache", {})
 CACHE = leat.EntityCache(
     fold=fold_account,
     initial={"amounts": [], "last": None},
+    clone=copy.deepcopy,
     max_keys=LIMITS.get("maxKeys", 10),
     ttl=LIMITS.get("ttl", 300_000) / 1000,
 )
+
+
+@dataclasses.dataclass
+class Card:
+    frozen: bool = False
+
+
+@dataclasses.dataclass
+class Wallet:
+    balance: int = 0
+    card: Card = dataclasses.field(default_factory=Card)
+
+
+async def spend(given: dict[str, Any], events: list[leat.EventData], seen: dict[str, object]) -> Any:
+    """The state is a dataclass in one of the two Python drivers, and plain JSON in the other."""
+    folded = []
+
+    def as_json(wallet: Any) -> Any:
+        return dataclasses.asdict(wallet) if SYNC else wallet
+
+    def fold(wallet: Any, event: leat.Message) -> Any:
+        folded.append(event)
+        state = as_json(wallet)
+        after = Wallet(state["balance"] + event.payload, Card(state["card"]["frozen"] or event.payload == 0))
+        return after if SYNC else dataclasses.asdict(after)
+
+    def decide(history: leat.History) -> list[leat.EventData]:
+        seen.update(state=as_json(history.state), folded=len(folded))
+        if as_json(history.state)["card"]["frozen"]:
+            raise leat.Error("frozen", "")
+        return events
+
+    form: Any = {"make_initial": Wallet, "decode": Wallet} if SYNC else {"initial": dataclasses.asdict(Wallet())}
+    snapshots = leat.Snapshots(channel + ".snapshots", fold=fold, **form)
+    return await call("update", channel, given["key"], decide, snapshots=snapshots)
 
 
 async def call_key(given: dict[str, Any]) -> None:
@@ -384,7 +422,10 @@ async def call_key(given: dict[str, Any]) -> None:
                     return []
                 raise leat.Error("overdrawn", "")
 
-            stored = await call("update", channel, key, book, cache=CACHE, dedup_id=given.get("dedupId"))
+            cache = leat.EntityCache(fold=fold_account, initial={}) if given.get("noClone") else CACHE
+            stored = await call("update", channel, key, book, cache=cache, dedup_id=given.get("dedupId"))
+        elif given["method"] == "spend":
+            stored = await spend(given, events, seen)
         elif given["method"] == "fold":
             folded = []
 
@@ -403,12 +444,18 @@ async def call_key(given: dict[str, Any]) -> None:
         elif given["method"] == "update":
             snapshot = leat.Snapshot(**given["snapshot"]) if "snapshot" in given else None
             options = {"allow_trimmed": given.get("allowTrimmed", False), "dedup_id": given.get("dedupId")}
+            if snapshot and isinstance(snapshot.state, dict) and not given.get("noClone"):
+                options["clone"] = dict.copy
             stored = await call("update", channel, key, decide, snapshot=snapshot, **options)
         else:
             decide(await call("load", channel, key, from_version=given["from"]))
         seen["stored"] = [message["version"] for message in stored]
     except leat.Error as error:
         seen["error"] = "uncertain" if error.uncertain and not error.retryable else error.code
+        if given.get("explain"):
+            seen["text"] = str(error)
+    except (TypeError, leat.PayloadError) as error:
+        seen["text"] = str(error)
     say("called", seen=seen)
 
 

@@ -226,7 +226,7 @@ def test_a_snapshot_with_an_unknown_field_is_ignored(kit: Broker, name: str) -> 
     def fold(account: Account, event: leat.Message) -> Account:
         return Account(account.cents + event.payload)
 
-    client, snapshots = kit.client, leat.Snapshots(name + ".snapshots", initial=Account(), fold=fold, decode=Account)
+    client, snapshots = kit.client, leat.Snapshots(name + ".snapshots", make_initial=Account, fold=fold, decode=Account)
     for stream in name, snapshots.stream:
         client.declare(stream, kind="stream", policy={"versioned": True})
     for key, state, cents in ("renamed", {"balance": 7}, 30), ("current", {"cents": 7, "currency": "EUR"}, 7):

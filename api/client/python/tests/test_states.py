@@ -1,162 +1,138 @@
-"""How update copies states: with the program's own functions, and by default."""
+"""How update makes and copies states, and which snapshots it starts from. test_event_sourcing.py has the shared rules."""
 
 from __future__ import annotations
 
-import asyncio
-import copy
-import re
-import sys
-import threading
-import weakref
 from collections import Counter, namedtuple
 from collections.abc import Iterator
-from datetime import date
+from dataclasses import dataclass
 from decimal import Decimal
-from functools import cached_property
+from enum import Enum
 from typing import Any
 
+import pydantic
 import pytest
 from conftest import Broker
 
 import leat
 
-
-class Shops:
-    __slots__ = ("last", "visits")
-
-    def __init__(self) -> None:
-        self.last, self.visits = 0, Counter({"a": 2})
-
-
-class Service:
-    def __init__(self) -> None:
-        self.lock = threading.Lock()
-
-    def __deepcopy__(self, memo: object) -> Service:
-        return self
-
-
-class Limits:
-    def __init__(self) -> None:
-        self.credit, self.shops, self.terms = 100, Shops(), [{Decimal(1), date.min}, self]
-        self.helpers = re.compile("[a-z]+"), weakref.ref(Shops), Service(), int | None
-
-    @cached_property
-    def label(self) -> str:
-        return "limits"
-
-
-DEFAULT, CONSTANT = Limits(), Limits()
+FROZEN = object()
+OwnSnapshot = namedtuple("OwnSnapshot", "version state basis")
+Status = Enum("Status", "OPEN")
 
 
 @pytest.fixture
-def client(broker: Broker, name: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[leat.Client]:
-    monkeypatch.setattr(sys.modules[__name__], "DEFAULT", Limits())
+def client(broker: Broker, name: str) -> Iterator[leat.Client]:
     with leat.Client(broker.url) as client:
-        client.declare(name, kind="stream", policy={"versioned": True})
-        client.append(name, "ann", {"raise": 50}, expected_version=0)
+        for stream in name, name + ".s":
+            client.declare(stream, kind="stream", policy={"versioned": True})
+        client.append(name, "ann", 50, expected_version=0)
         yield client
 
 
-def fold(card: Any, event: leat.Message) -> Any:
-    if amount := event.payload.pop("raise", 0):
-        card[1].credit += amount
-        card[1].shops.last = amount
-        card[1].shops.visits["a"] += 1
+def state_of(client: leat.Client, name: str, key: str, **options: Any) -> Any:
+    def decide(history: leat.History) -> list[int]:
+        seen.append(history.state)
+        return []
+
+    seen: list[Any] = []
+    client.update(name, key, decide, **options)
+    return seen[-1]
+
+
+def add(card: Any, event: leat.Message) -> Any:
+    card["balance"] += event.payload
     return card
 
 
-def report(history: leat.History) -> list[Any]:
-    constant, limits = history.snapshot.state if history.snapshot else history.state
-    assert constant.label and constant is CONSTANT
-    return [{"credit": limits.credit}]
+def test_a_clone_function_decides_what_states_share(client: leat.Client, name: str) -> None:
+    def double(history: leat.History) -> list[int]:
+        card = history.snapshot.state if history.snapshot else history.state
+        assert card["status"] is FROZEN
+        return [card.pop("balance")]
+
+    initial = {"status": FROZEN, "balance": 1}
+    for key in "ann", "bob":
+        cache = leat.EntityCache(initial=initial, clone=dict.copy, fold=add)
+        for _ in range(2):
+            client.update(name, key, double, cache=cache)
+    own: Any
+    for own in leat.Snapshot(1, initial), OwnSnapshot(1, initial, None):
+        client.update(name, "ann", double, snapshot=own, clone=dict.copy)
+    stored = [[event.payload for event in client.load(name, key).messages] for key in ("ann", "bob")]
+    assert (stored, initial["balance"]) == ([[50, 51, 102, 1, 1], [1, 2]], 1)
 
 
-def credit(client: leat.Client, name: str, key: str, decide: Any = report, **options: Any) -> Any:
-    client.update(name, key, decide, **options)
-    return client.load(name, key).messages[-1].payload["credit"]
+def test_only_a_scalar_needs_no_clone_function(client: leat.Client, name: str) -> None:
+    scalar: Any
+    for scalar in None, 0, "", b"", Decimal(1), Status.OPEN:
+        assert state_of(client, name, "bob", cache=leat.EntityCache(initial=scalar, fold=add)) == scalar
+    assert state_of(client, name, "bob", cache=leat.EntityCache(make_initial=int, fold=add)) == 0
+    options: Any
+    for options in {"initial": ([],)}, {"make_initial": dict}:
+        with pytest.raises(TypeError, match=r"clone=copy\.deepcopy"):
+            leat.EntityCache(fold=add, **options)
+    with pytest.raises(TypeError, match="clone="):
+        leat.EntityCache(snapshots=leat.Snapshots(name + ".s", make_initial=dict, fold=add))
+
+    growing = leat.EntityCache(fold=lambda _, event: [event.payload])
+    for key, version in ("ann", 1), ("bob", 0):
+        with pytest.raises(TypeError, match="type list needs a clone"):
+            client.update(name, key, lambda _: [1], cache=growing)
+        assert client.load(name, key).version == version
 
 
-def spend(history: Any) -> list[Any]:
-    history.snapshot.state[1].credit -= 70
-    return report(history)
+def test_the_initial_state_of_snapshots_is_plain_json(client: leat.Client, name: str) -> None:
+    other: Any
+    for other in Decimal(0), {"status": FROZEN}, {"items": Counter()}, {1: 2}, (1,), {1}, float("nan"):
+        with pytest.raises(TypeError, match="make_initial=lambda"):
+            leat.Snapshots(name + ".s", initial=other, fold=add)
+    snapshots = leat.Snapshots(name + ".s", initial={"balance": 1}, fold=add)
+    assert [state_of(client, name, key, snapshots=snapshots)["balance"] for key in ("ann", "bob", "ann")] == [51, 1, 51]
 
 
-def test_own_functions_replace_the_guess(client: leat.Client, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    def clone(card: Any) -> Any:
-        return card[0], copy.deepcopy(card[1])
+def test_new_events_are_folded_on_a_state_that_decide_has_not_changed(client: leat.Client, name: str) -> None:
+    def fold(card: Any, event: leat.Message) -> Any:
+        return {"balance": card["balance"] + event.payload["balance"]} if card else event.payload
 
-    monkeypatch.delattr("leat._compat_sharing.constants_in")
-    for cache in (
-        leat.EntityCache(make_initial=lambda: (CONSTANT, Limits()), clone=clone, fold=fold),
-        leat.EntityCache(initial=(CONSTANT, DEFAULT), clone=clone, fold=fold),
-    ):
-        assert [credit(client, name, key, cache=cache) for key in ("ann", "bob") * 2] == [150, 100] * 2
-    snapshot = namedtuple("snapshot", "version state basis")
-    for own in leat.Snapshot(1, (CONSTANT, DEFAULT)), snapshot(1, (CONSTANT, DEFAULT), None):
-        assert credit(client, name, "ann", spend, snapshot=own, clone=clone) == 30
-    with pytest.raises(TypeError, match="needs clone"):
-        leat.EntityCache(make_initial=dict, fold=fold)
+    def decide(history: leat.History) -> list[Any]:
+        return [{"balance": history.state.pop("balance")}]
 
-    client.declare(name + ".s", kind="stream", policy={"versioned": True})
-    snapshots = leat.Snapshots(name + ".s", every=1, make_initial=list, fold=lambda seen, event: [*seen, event.version])
-    for versions in [], [1], [1, 2]:
-        assert credit(client, name, "eve", lambda h: [{"credit": h.state}], snapshots=snapshots) == versions
+    client.append(name, "bob", {"balance": 1}, expected_version=0)
+    assert client.update(name, "bob", decide, snapshots=leat.Snapshots(name + ".s", fold=fold))
 
 
-@pytest.mark.parametrize("cached", [False, True])
-def test_keys_share_no_part_that_the_fold_changes(client: leat.Client, name: str, cached: bool) -> None:
-    cache, shops = leat.EntityCache(initial=(CONSTANT, DEFAULT), fold=fold), DEFAULT.shops
-    assert credit(client, name, "bob", cache=cache) == 100
-    client.update(name, "eve", lambda _: [{"raise": 1}], cache=cache)
-    keys = ("eve", "ann", "bob") if cached else ("ann", "eve", "bob")
-    assert {key: credit(client, name, key, cache=cache) for key in keys} == {"ann": 150, "bob": 100, "eve": 101}
-    assert (DEFAULT.credit, DEFAULT.shops, shops.last, shops.visits) == (100, shops, 0, {"a": 2})
+@dataclass
+class Before:
+    balance: int = 0
 
 
-def test_an_update_waits_for_one_that_has_changed_a_part(client: leat.Client, broker: Broker, name: str) -> None:
-    cache, folded = leat.EntityCache(initial=(CONSTANT, DEFAULT), fold=fold), asyncio.Event()
-
-    async def slow(history: leat.History) -> list[Any]:
-        folded.set()
-        await asyncio.sleep(0.2)
-        return report(history)
-
-    async def run() -> None:
-        async with leat.AsyncClient(broker.url) as concurrent:
-            first = asyncio.create_task(concurrent.update(name, "ann", slow, cache=cache))
-            await folded.wait()
-            await asyncio.gather(first, concurrent.update(name, "bob", report, cache=cache))
-
-    asyncio.run(run())
-    assert [client.load(name, key).messages[-1].payload["credit"] for key in ("ann", "bob")] == [150, 100]
+class After(pydantic.BaseModel):
+    balance: Decimal = Decimal(0)
+    shops: dict[int, Before] = {}
 
 
-def test_a_decision_does_not_change_the_snapshot(client: leat.Client, name: str) -> None:
-    snapshot = leat.Snapshot(1, (CONSTANT, DEFAULT))
-    assert [credit(client, name, "ann", spend, snapshot=snapshot) for _ in range(2)] == [30, 30]
+def test_a_program_ignores_only_the_snapshots_of_other_types(client: leat.Client, name: str) -> None:
+    def folds(state: Any, **options: Any) -> int:
+        folded = []
 
+        def fold(_: Any, event: leat.Message) -> Any:
+            folded.append(event)
+            return state
 
-def test_the_applications_own_change_remains(client: leat.Client, name: str, caplog: pytest.LogCaptureFixture) -> None:
-    snapshot, changes = leat.Snapshot(1, (CONSTANT, DEFAULT)), [500]
+        snapshots = leat.Snapshots(name + ".s", every=1, fold=fold, **options)
+        assert state_of(client, name, "ann", snapshots=snapshots) == state
+        return len(folded)
 
-    def meanwhile(history: leat.History) -> list[Any]:
-        if changes:
-            DEFAULT.credit = changes.pop()
-        return report(history)
+    programs: list[tuple[Any, dict[str, Any]]] = [
+        (Before(1), {"decode": Before}),
+        (After(balance=Decimal("1.50"), shops={7: Before(2)}), {"decode": After}),
+        (Before(1), {"decode": lambda state: Before(int(float(state["balance"])))}),
+    ]
+    assert [[folds(state, **options) for _ in range(2)] for state, options in programs] == [[1, 0]] * 3
 
-    assert credit(client, name, "ann", snapshot=snapshot) == 100
-    DEFAULT.credit = 200
-    assert [credit(client, name, "ann", meanwhile, snapshot=snapshot) for _ in range(2)] == [200, 500]
-    assert "a Limits that states share" in caplog.text
-
-
-def test_nothing_is_stored_if_both_have_changed_a_part(client: leat.Client, name: str) -> None:
-    def both(history: leat.History) -> list[Any]:
-        DEFAULT.shops.last = 7
-        return spend(history)
-
-    for decide in both, report:
-        with pytest.raises(RuntimeError, match=r"Limits.*clone"):
-            client.update(name, "ann", decide, snapshot=leat.Snapshot(1, (CONSTANT, DEFAULT)))
-    assert (client.load(name, "ann").version, DEFAULT.shops.last) == (1, 7)
+    client.append(name, "ann", 1, expected_version=1)
+    programs = [
+        ({"shops": {"b": 1}}, {"initial": {"balance": 0, "shops": {"a": 0}}}),  # a fold may delete fields
+        ({"frozen": True}, {"make_initial": lambda: {"balance": 0, "frozen": False}}),
+    ]
+    assert [[folds(state, **options) for _ in range(2)] for state, options in programs] == [[1, 0], [2, 0]]

@@ -179,13 +179,16 @@ def test_odd_decisions_do_not_stall_a_worker(kit: Broker) -> None:
 
 
 def test_a_snapshot_needs_a_state_that_survives_json(kit: Broker) -> None:
+    def first_price() -> Price:
+        return Price(Decimal(1))
+
     def add(price: Price, event: leat.Message) -> Price:
         return Price(price.total + event.payload)
 
     for stream in "prices", "snapshots":
         kit.client.declare(stream, kind="stream", policy={"versioned": True})
     for key, decode in ("ann", None), ("bob", lambda state: Price(Decimal(state["total"]))):
-        snapshots = leat.Snapshots("snapshots", every=1, initial=Price(Decimal(1)), fold=add, decode=decode)
+        snapshots = leat.Snapshots("snapshots", every=1, make_initial=first_price, fold=add, decode=decode)
         for _ in range(3):
             kit.client.update("prices", key, lambda history: [int(history.state.total)], snapshots=snapshots)
     kit.assert_published("prices", 1, 2, 4, 1, 2, 4)
@@ -195,11 +198,11 @@ def test_a_snapshot_needs_a_state_that_survives_json(kit: Broker) -> None:
         state["items"][event.payload] += 1
         return state
 
-    counts = leat.Snapshots("snapshots", every=1, initial={"items": Counter()}, fold=count)
+    counts = leat.Snapshots("snapshots", every=1, make_initial=lambda: {"items": Counter()}, fold=count)
     for _ in range(3):  # a plain dict would raise KeyError for the new item
         kit.client.update("prices", "eve", lambda history: [f"item {history.version}"], snapshots=counts)
-    undecodable = leat.Snapshots("snapshots", initial=Price(Decimal(1)), fold=add, decode=lambda state: state.total)
-    assert kit.client.update("prices", "bob", lambda history: [history.state.total], snapshots=undecodable)
+    undecodable = leat.Snapshots("snapshots", make_initial=first_price, fold=add, decode=lambda state: state.total)
+    assert kit.client.update("prices", "bob", lambda history: [int(history.state.total)], snapshots=undecodable)
 
 
 def test_closing_a_client_ends_project_in_another_thread(kit: Broker) -> None:

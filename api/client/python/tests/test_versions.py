@@ -3,7 +3,6 @@ from __future__ import annotations
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
@@ -36,9 +35,7 @@ def test_competing_updates_do_not_overdraw(broker: Broker, name: str) -> None:
         assert client.wait_for_point(name, "p", 0)["next"] == 1
 
 
-def test_keys_and_payloads_that_are_easy_to_mistake(
-    broker: Broker, name: str, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_keys_and_payloads_that_are_easy_to_mistake(broker: Broker, name: str) -> None:
     class Account(Enum):
         ANN = "ann"
 
@@ -51,36 +48,13 @@ def test_keys_and_payloads_that_are_easy_to_mistake(
         for key in ann, "":
             assert [client.update(name, key, lambda _: [[1, 2]])[0]["version"] for _ in range(2)] == [1, 2]
         client.append(name, "ann", leat.EventData([1, 2]), expected_version=2)
-        assert not caplog.text
-        assert len(client.append(name, "ann", [1, 2], expected_version=3)) == 1 and "*events" in caplog.text
+        for payloads in list[Any](([[1, 2]], [(1, 2)], [[]], [1, [2]])):
+            with pytest.raises(TypeError, match=r"\*events.*leat\.EventData"):
+                client.append(name, "ann", *payloads, expected_version=3)
+        assert [event.payload for event in client.load(name, "ann").messages] == [[1, 2]] * 3
 
         client.append(name, "snapshots", leat.Snapshot(1, None), expected_version=0)
         assert client.load(name, "snapshots").messages[0].payload == {"version": 1, "state": None, "basis": None}
-
-
-def test_states_that_cannot_be_copied_whole(broker: Broker, name: str, caplog: pytest.LogCaptureFixture) -> None:
-    class Account:
-        def __init__(self) -> None:
-            self.lock, self.amounts = threading.Lock(), [100]
-
-    def decide(history: leat.History) -> list[int]:
-        assert history.snapshot and history.snapshot.state.lock is saved.lock
-        history.snapshot.state.amounts += [event.payload for event in history.messages]
-        seen.append(history.snapshot.state.amounts)
-        if len(seen) == 1:
-            client.publish(name, 1, key="ann")
-        return [-10]
-
-    saved, seen = Account(), list[list[int]]()
-    with leat.Client(broker.url) as client:
-        client.declare(name, kind="stream", policy={"versioned": True})
-        client.append(name, "ann", 100, 50, expected_version=0)
-        client.update(name, "ann", decide, snapshot=leat.Snapshot(1, saved))
-        assert (seen, saved.amounts) == ([[100, 50], [100, 50, 1]], [100])
-
-        cache = leat.EntityCache(fold=lambda *_: Account())
-        assert [client.update(name, "ann", lambda _: [0], cache=cache)[0]["version"] for _ in range(2)] == [5, 6]
-        assert caplog.text.count("cannot be copied") == 1
 
 
 def test_a_cache_with_snapshots_and_a_decoder(broker: Broker, name: str) -> None:
@@ -132,7 +106,7 @@ def test_a_cancelled_update_does_not_spoil_the_cache(broker: Broker, name: str) 
             await client.update(name, "ann", decide, cache=cache)
 
     decoding, cancelled, decided = threading.Event(), threading.Event(), threading.Event()
-    cache, states = leat.EntityCache(initial=[], fold=fold), list[list[int]]()
+    cache, states = leat.EntityCache(initial=[], clone=list.copy, fold=fold), list[list[int]]()
     asyncio.run(run())
     assert states == [[100], [100]]
 
@@ -168,79 +142,3 @@ def test_a_history_is_before_a_gap_until_the_next_append(broker: Broker, name: s
         assert flags(1, cache=cache) == [True]  # decides on the cached state
         assert flags(1, cache=cache) == [False]
         assert client.load(name, "ann").before_gap is False
-
-
-class Status:
-    OPEN: Status
-
-
-@dataclass(frozen=True)
-class Limit:
-    most: int
-
-
-class Wallet:
-    def __init__(self) -> None:
-        self.balance = 100
-
-
-Status.OPEN, FROZEN, LIMITS = Status(), Status(), {"low": Limit(5)}
-
-
-def test_a_constant_in_a_state_is_still_that_constant(broker: Broker, name: str) -> None:
-    def build() -> dict[str, Any]:
-        return {"constants": ({Status.OPEN: FROZEN}, LIMITS["low"], local), "wallet": wallet}
-
-    def decide(history: leat.History) -> list[int]:
-        state = history.snapshot.state if history.snapshot else history.state
-        statuses, limit, mine = state["constants"]
-        state["wallet"].balance += 1
-        seen.append(
-            (statuses.get(Status.OPEN) is FROZEN, limit is LIMITS["low"], mine is local, state["wallet"].balance)
-        )
-        client.publish(name, 1, key="ann", dedup_id="rival")
-        return [1]
-
-    local, wallet, seen = Status(), Wallet(), list[tuple[bool, bool, bool, int]]()
-    with leat.Client(broker.url) as client:
-        client.declare(name, kind="stream", policy={"versioned": True})
-        client.append(name, "ann", 100, expected_version=0)
-        client.update(name, "ann", decide, snapshot=leat.Snapshot(1, build()))  # twice, because of the rival
-        client.update(name, "ann", decide, snapshot=leat.Snapshot(1, build() | {"lock": threading.Lock()}))
-        cache = leat.EntityCache(initial=build(), fold=lambda state, _: state)
-        for _ in range(2):
-            client.update(name, "ann", decide, cache=cache)
-        assert (seen, wallet.balance) == ([(True, True, True, 101)] * 5, 100)
-
-        def withdraw(history: leat.History) -> list[int]:
-            return [] if history.snapshot and history.snapshot.state is FROZEN else [-1]
-
-        assert client.update(name, "ann", withdraw, snapshot=leat.Snapshot(1, FROZEN)) == []
-
-
-@dataclass
-class Account:
-    savings: Wallet
-    last: Wallet
-
-
-savings = Wallet()
-
-
-def test_a_name_for_a_part_that_changes_makes_no_constant(broker: Broker, name: str) -> None:
-    last = Wallet()
-
-    def decide(history: leat.History) -> list[int]:
-        nonlocal last
-        assert history.snapshot
-        last = history.snapshot.state.last  # kept for the next snapshot
-        last.balance += 1
-        history.snapshot.state.savings.balance += 1  # an attribute, and not the global variable
-        client.publish(name, 1, key="ann", dedup_id="rival")
-        return [1]
-
-    with leat.Client(broker.url) as client:
-        client.declare(name, kind="stream", policy={"versioned": True})
-        client.append(name, "ann", 100, expected_version=0)
-        client.update(name, "ann", decide, snapshot=leat.Snapshot(1, Account(savings, last)))  # twice, because of the rival
-    assert (savings.balance, last.balance) == (100, 101)
