@@ -1,24 +1,23 @@
 // The entity cache, with which update decides without loading.
 
-import { clone as defaultCopy } from './compat_clone.js'
-import { Sharing } from './compat_sharing.js'
+import { requireClone } from './clone.js'
 import { milliseconds } from './duration.js'
 import type { History } from './history.js'
 import { parseMessages } from './json.js'
-import { isJson, opened, received, toBase64 } from './payload.js'
-import type { Snapshots } from './snapshots.js'
+import { isJson, received, toBase64 } from './payload.js'
+import { foldNew, type Snapshots } from './snapshots.js'
 import type { Transport } from './transport.js'
 import type { Published, Schemas } from './types.js'
 
 /** How an EntityCache derives states, and how many it keeps for how long. */
 export interface EntityCacheOptions<T = unknown, S = unknown> {
-  /** The state before the first event, which is copied for each key. */
+  /** The state before the first event, which clone copies for each key. */
   initial?: S
-  /** Returns a new state for a key, instead of initial. It needs clone. */
+  /** Returns a new state for a key, instead of initial. */
   makeInitial?: () => S
   /**
-   * Returns a copy of a state that shares nothing that fold or decide changes, as structuredClone does for plain data. Without it,
-   * the client guesses which parts are constants, and shares them.
+   * Returns a copy of a state that shares nothing that fold or decide changes, as structuredClone does for plain data. It is
+   * required unless every state is a primitive, such as a number or a string.
    */
   clone?(state: S): S
   /** Returns the state after an event. It may change the state that it gets. */
@@ -45,8 +44,6 @@ export interface Entity<T, S> {
   loadsDue: number
   /** The number of events after the latest snapshot. */
   unsaved: number
-  /** Whether the default copy has left supposed constants in its state. */
-  shares?: boolean
 }
 
 /**
@@ -58,20 +55,16 @@ export class EntityCache<T = unknown, S = unknown> {
   readonly entities = new Map<string, Entity<T, S>>()
   /** @internal */
   readonly ttl: number
-  /** @internal */
-  warned = false
 
   constructor(readonly options: EntityCacheOptions<T, S>) {
     const { initial, makeInitial, clone, fold, snapshots, maxKeys = 1, ttl = '5m' } = options
     if (snapshots ? fold || initial !== undefined : typeof fold !== 'function') {
       throw new TypeError('An EntityCache needs either fold and initial, or snapshots.')
     }
-    if (makeInitial !== undefined && (snapshots || initial !== undefined || typeof makeInitial !== 'function' || !clone)) {
-      throw new TypeError('makeInitial is a function that needs clone, and replaces initial and snapshots.')
+    if (makeInitial !== undefined && (snapshots || initial !== undefined || typeof makeInitial !== 'function')) {
+      throw new TypeError('makeInitial is a function that replaces initial and snapshots.')
     }
-    if (!clone && !defaultCopy(initial).whole) {
-      throw new TypeError('The initial state cannot be copied. Give the cache makeInitial and clone.')
-    }
+    requireClone(makeInitial && !clone ? makeInitial() : (snapshots ?? options).initial, clone, 'the EntityCache')
     this.ttl = milliseconds(ttl)
     if (!(maxKeys >= 1 && this.ttl > 0)) {
       throw new RangeError("maxKeys must be at least 1, and ttl a duration such as '5m'.")
@@ -82,7 +75,8 @@ export class EntityCache<T = unknown, S = unknown> {
 /** @internal The cache's part in one update. It takes the key's entry out, so that no other update sees it change. */
 export class Caching<T, S> {
   entity?: Entity<T, S>
-  private readonly sharing = new Sharing((text) => this.client.warn(text))
+  /** A copy of the state that decide has got. */
+  private state?: S
   private readonly name: string
   /** The last version that this process has seen. */
   private version?: number
@@ -91,7 +85,7 @@ export class Caching<T, S> {
   constructor(
     private readonly client: Transport,
     private readonly cache: EntityCache<T, S>,
-    private readonly stream: string,
+    stream: string,
     key: string,
   ) {
     this.name = JSON.stringify([stream, String(key)])
@@ -114,26 +108,9 @@ export class Caching<T, S> {
     return entity?.loadsDue === 0 && entity.expires > performance.now() && entity.unsaved < this.every ? entity : undefined
   }
 
-  /** Makes a decision on a history, perhaps in several attempts. A fold may change its events, so each attempt has its own. */
-  decide<H extends History<T>, R>(
-    history: H,
-    decoded: (history: H) => Promise<H>,
-    attempt: (history: H) => R | Promise<R>,
-  ): Promise<R> {
-    let attempts = 0
-    return this.sharing.decide(async () => {
-      for (const message of attempts++ > 0 ? history.messages : []) {
-        opened(message, this.client.options.bigints)
-      }
-      const own = await decoded(history)
-      return () => attempt(own)
-    })
-  }
-
   /** Returns a remembered history as decide gets it. */
   resume(entity: Entity<T, S>): History<T> & { state: S } {
-    const state = entity.shares ? this.sharing.copy(entity.state) : entity.state
-    return this.keep({ ...entity, state: this.fold(state, entity.history) })
+    return this.keep({ ...entity, state: this.fold(entity.state, entity.history) })
   }
 
   /** Returns a loaded history as decide gets it. With snapshots, it has its state already. */
@@ -148,35 +125,40 @@ export class Caching<T, S> {
     return this.keep({ history, state, expires: performance.now() + ttl, loadsDue: this.loadsDue, unsaved })
   }
 
+  /** Throws unless the cache could go on from the state that decide has got, with the events that it has returned. */
+  foldNew(events: History<T>['messages']): void {
+    const state = foldNew(this.step, this.copy(this.state as S), events)
+    requireClone(state, this.cache.options.clone, 'the EntityCache')
+  }
+
+  private copy(state: S): S {
+    const { clone } = this.cache.options
+    requireClone(state, clone, 'the EntityCache') // a fold may turn a primitive into an object
+    return clone ? clone(state) : state
+  }
+
   private initial(): S {
-    const { makeInitial, clone, initial } = this.cache.options
-    if (makeInitial) {
-      return makeInitial()
-    }
-    return clone ? clone(initial as S) : this.sharing.copy(initial as S, true)
+    const { makeInitial, initial } = this.cache.options
+    return makeInitial ? makeInitial() : this.copy(initial as S)
+  }
+
+  private get step(): Snapshots<T, S>['fold'] {
+    return (this.cache.options.snapshots ?? this.cache.options).fold as Snapshots<T, S>['fold']
   }
 
   private fold(start: S, { messages }: History<T>): S {
-    const fold = (this.cache.options.snapshots ?? this.cache.options).fold as Snapshots<T, S>['fold']
-    return messages.reduce((state, event) => fold(state, event), start)
+    const { step } = this
+    return messages.reduce((state, event) => step(state, event), start)
   }
 
   /** Keeps a copy that decide cannot change. A trimmed history is not kept: later updates have to see its gap. */
   private keep(entity: Entity<T, S>): History<T> & { state: S } {
     const { version, first, gaps, basis, beforeGap } = entity.history
     const history = { version, first, basis, messages: [], ...(gaps && { gaps }), ...(beforeGap && { beforeGap }) }
-    const { clone } = this.cache.options
-    const {
-      copy: state,
-      whole,
-      shares,
-    } = clone ? { copy: clone(entity.state), whole: true, shares: false } : this.sharing.keep(entity.state)
-    const copy = { state, shares, history: { ...history, messages: [], ...(gaps && { gaps: gaps.map((gap) => ({ ...gap })) }) } }
-    if (!whole && !this.cache.warned) {
-      this.cache.warned = true
-      this.client.warn(`${this.stream}: the state is not cached, because it cannot be copied. Give the cache a function clone.`)
-    }
-    this.entity = whole && basis && !gaps?.some(({ cause }) => cause === 'retention') ? { ...entity, ...copy } : undefined
+    const state = this.copy(entity.state)
+    const copy = { state, history: { ...history, messages: [], ...(gaps && { gaps: gaps.map((gap) => ({ ...gap })) }) } }
+    this.state = state
+    this.entity = basis && !gaps?.some(({ cause }) => cause === 'retention') ? { ...entity, ...copy } : undefined
     return { ...history, state: entity.state }
   }
 
@@ -207,11 +189,22 @@ export class Caching<T, S> {
   }
 }
 
-/** @internal Returns the events of a request as a load would. Without its results, they have no ids, offsets or times. */
-export function eventsIn<T>(request: string, bigints?: boolean, stored: Published[] = []): History<T>['messages'] {
+type Assigned = Pick<Published, 'messageId' | 'originMessageId' | 'offset' | 'version' | 'publishedAt'>
+
+/** @internal Returns what the broker might assign to the events that follow a version. */
+export function provisionalResults(version: number, length: number): Assigned[] {
+  const publishedAt = new Date().toISOString()
+  return Array.from({ length }, (_, n) => {
+    const id = 2 ** 52 + n // a fold may insist on ascending ids and offsets
+    return { messageId: id, originMessageId: id, offset: id, version: version + 1 + n, publishedAt }
+  })
+}
+
+/** @internal Returns the events of a request with these results, as a load would. */
+export function eventsIn<T>(request: string, bigints: boolean | undefined, stored: Assigned[]): History<T>['messages'] {
   return parseMessages<{ messages: Schemas['Message'][] }>(request, bigints).messages.map((sent, n) => {
     const { routingKey, payload, causedBy } = sent
-    const { messageId, originMessageId, offset, version, publishedAt }: Partial<Published> = stored[n] ?? {}
+    const { messageId, originMessageId, offset, version, publishedAt }: Partial<Assigned> = stored[n] ?? {}
     const { 'leat-log': _, ...headers } = Object(sent.headers) // the broker does not store that one
     const contentType = sent.contentType || (sent.payloadBase64 === undefined ? 'application/json' : 'application/octet-stream')
     // Under another content type, the broker returns the text of a JSON value as bytes.

@@ -1,8 +1,8 @@
 import { type CauseOptions, causesOf, withLog } from './causes.js'
-import { withCopy } from './clone.js'
-import { type DecodeOptions, type Decoder, decoding, PayloadError } from './decode.js'
+import { isolated, requireClone } from './clone.js'
+import { type Decode, type DecodeOptions, type Decoder, decoding, PayloadError } from './decode.js'
 import { milliseconds } from './duration.js'
-import { Caching, type EntityCache, eventsIn } from './entities.js'
+import { Caching, type EntityCache, eventsIn, provisionalResults } from './entities.js'
 import { LeatError } from './error.js'
 import { Nack } from './failure.js'
 import { checkKey, EventData, type History, type HistoryAfter, loadAfter, loadFrom, type Snapshot } from './history.js'
@@ -46,8 +46,8 @@ export interface AppendOptions extends ContentOptions, CauseOptions, TimeLimitOp
 
 export interface UpdateOptions<S = unknown> extends Pick<LoadOptions<S>, 'snapshot'>, CauseOptions, TimeLimitOptions {
   /**
-   * Returns a copy of the state in snapshot that shares nothing that decide changes, as structuredClone does for plain data. Without
-   * it, the client guesses which parts are constants, and shares them.
+   * Returns a copy of the state in snapshot that shares nothing that decide changes, as structuredClone does for plain data. It is
+   * required unless the state is a primitive, such as a number or a string.
    */
   clone?(state: S): S
   /** Decides also if retention has removed messages. Otherwise that throws history_trimmed. */
@@ -71,7 +71,7 @@ type Append = (version: number, basis: string | undefined, payloads: readonly un
  */
 export async function retryUntilKnown<T>(call: () => Promise<T>, lost: LeatError[] = [], signal?: AbortSignal): Promise<T> {
   const until = performance.now() + retryFor
-  for (const pause = pauses(); ; ) {
+  for (const pause = pauses(); ;) {
     try {
       return await call()
     } catch (error) {
@@ -208,7 +208,8 @@ export class EventStore extends Transport {
   update<T = unknown>(stream: string, key: string, decide: (history: History<T>) => T[] | Promise<T[]>): Promise<Published[]>
   /**
    * Does the same, and gives decide the state of the key. It folds only the events after the latest snapshot, and stores new
-   * snapshots. If it cannot, it warns, and the update still succeeds.
+   * snapshots. If it cannot, it warns, and the update still succeeds. If the fold refuses a new event, update stores nothing, and
+   * throws a PayloadError.
    */
   update<T = unknown, S = unknown>(
     stream: string,
@@ -226,7 +227,7 @@ export class EventStore extends Transport {
     decide: DecideOnState<T, S>,
     options: Omit<UpdateOptions<S>, 'snapshot'> & DecodeOptions<T> & { cache: EntityCache<T, S> },
   ): Promise<Published[]>
-  /** Does the same with options, or with events that have their own headers. Each call of decide gets a deep copy of a snapshot. */
+  /** Does the same with options, or with events that have their own headers. Each call of decide gets a clone of a snapshot. */
   update<T = unknown, S = unknown>(
     stream: string,
     key: string,
@@ -250,6 +251,7 @@ export class EventStore extends Transport {
     if (given.clone && (cache || snapshots)) {
       throw new TypeError('clone is for a snapshot that you keep yourself. An EntityCache takes its own.')
     }
+    requireClone(given.snapshot?.state, given.clone, 'update')
     checkKey(key)
     const limit = new TimeLimit(given, Boolean(dedupId))
     const { signal } = limit
@@ -260,28 +262,17 @@ export class EventStore extends Transport {
     const withState = (history: HistoryAfter<T, S>) =>
       (folding ? { ...history, state: folding.fold(history) } : history) as typeof history & { state: S }
     const decideOnLoaded: Decide<T, S> = async (loaded) => {
-      if (caching) {
-        return caching.decide(loaded, decoded, (history) => decide(caching.load(withState(history))))
-      }
       const history = withState(await decoded(loaded))
-      if (folding || !history.snapshot) {
-        return decide(history)
+      if (caching) {
+        return decide(caching.load(history))
       }
-      return withCopy(
-        history.snapshot,
-        (snapshot) => decide({ ...history, snapshot }),
-        given.clone,
-        (text) => this.warn(text),
-      )
+      return decide(folding || !history.snapshot ? history : { ...history, snapshot: isolated(history.snapshot, given.clone) })
     }
     const append: Append = async (expectedVersion, expectedBasis, payloads) => {
       const body = await this.appendBody(key, payloads, { expectedVersion, expectedBasis, dedupId, causedBy })
-      if (decode) {
-        // Once stored, an event that the decoder refuses would make every later load fail.
-        await Promise.all(eventsIn(body, this.options.bigints).map(decode)).catch((error) => {
-          const { message, cause } = error
-          throw error instanceof PayloadError ? new PayloadError(`The new events were not stored: ${message}`, { cause }) : error
-        })
+      if (decode || caching || folding) {
+        const events = eventsIn<T>(body, this.options.bigints, provisionalResults(expectedVersion, payloads.length))
+        await checkEvents(events, decode, caching ?? folding)
       }
       const stored = await this.sendAppend(stream, body, dedupId, true, limit).catch((error) => {
         // Without a dedupId, a retry could apply the update twice.
@@ -293,8 +284,7 @@ export class EventStore extends Transport {
     const decideAndAppend = async () => {
       const entity = caching?.take()
       if (caching && entity) {
-        const decideOnCached = () =>
-          caching.decide(entity.history, decoded, (history) => decide(caching.resume({ ...entity, history })))
+        const decideOnCached = async () => decide(caching.resume({ ...entity, history: await decoded(entity.history) }))
         const stored = await tryRemembered(entity.history, decideOnCached, append)
         // The first call with this dedupId may have stored more events.
         if (stored[0] && !(dedupId && stored[0].duplicate)) {
@@ -305,7 +295,9 @@ export class EventStore extends Transport {
       const snapshot = folding ? await retryUntilKnown(() => folding.load(signal), [], signal) : given.snapshot
       return this.loadAndAppend(stream, key, decideOnLoaded, append, { snapshot, allowTrimmed, dedupId, signal })
     }
-    const stored = await limit.run(() => decideAndAppend().finally(() => caching?.close()))
+    const stored = await limit
+      .run(() => decideAndAppend().finally(() => caching?.close()))
+      .catch((error) => (folding ? folding.fail(error, limit) : Promise.reject(error)))
     await folding?.store(limit)
     return stored
   }
@@ -320,7 +312,7 @@ export class EventStore extends Transport {
   ): Promise<Published[]> {
     const sender = withSignal(this, signal)
     const pause = pauses()
-    for (let conflict: LeatError | undefined; ; ) {
+    for (let conflict: LeatError | undefined; ;) {
       const history = await retryUntilKnown(() => loadAfter<T, S>(sender, stream, key, snapshot, dedupId), [], signal)
       if (history.appended) {
         return history.appended
@@ -482,6 +474,23 @@ export class EventStore extends Transport {
   async failPoint(stream: string, point: string, offset: number, reason: string): Promise<Schemas['PointOutcome']['outcome']> {
     const input = { path: { name: stream, point }, body: { offset, reason } }
     return (await this.call('post', '/v1/streams/{name}/points/{point}/fail', input)).outcome
+  }
+}
+
+/** Throws if the decoder or the fold refuses a new event. Once stored, it would make every later update fail. */
+async function checkEvents<T, S>(
+  events: History<T>['messages'],
+  decode?: Decode,
+  folder?: Caching<T, S> | Folding<T, S>,
+): Promise<void> {
+  try {
+    const decoded = decode ? await Promise.all(events.map(decode)) : events
+    await folder?.foldNew(decoded, decode)
+  } catch (error) {
+    if (error instanceof PayloadError) {
+      throw new PayloadError(`The new events were not stored: ${error.message}`, { cause: error.cause })
+    }
+    throw error
   }
 }
 

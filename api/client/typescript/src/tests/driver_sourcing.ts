@@ -3,7 +3,7 @@
 import { type Client, EntityCache, EventData, type HistoryAfter, LeatError, type Snapshot } from '../index.js'
 
 export interface KeyCall {
-  method: 'append' | 'update' | 'load' | 'fold' | 'book'
+  method: 'append' | 'update' | 'load' | 'fold' | 'book' | 'spend'
   key: string
   events?: { payload: unknown; headers?: Record<string, unknown> }[]
   expected: number
@@ -15,9 +15,11 @@ export interface KeyCall {
   every?: number
   amount: number
   quietly?: boolean
+  noClone?: boolean
+  explain?: boolean
 }
 
-/** The state of the call book. A class makes it hard to copy. */
+/** The state of the call book. */
 class Account {
   amounts: number[] = []
   last: unknown[] | null = null
@@ -27,13 +29,21 @@ class Account {
   }
 }
 
+function amountOf(payload: unknown): number {
+  if (typeof payload !== 'number') {
+    throw new RangeError('no amount')
+  }
+  return payload
+}
+
 export function accounts({ maxKeys, ttl = 300_000 }: { maxKeys?: number; ttl?: number } = {}): EntityCache<unknown, Account> {
   return new EntityCache({
     maxKeys,
     ttl: `${ttl}ms`,
     initial: new Account(),
+    clone: (account) => Object.assign(new Account(), structuredClone(account)),
     fold: (account, { payload, version, messageId, offset, key, publishedAt, contentType, headers }) => {
-      account.amounts.push(payload as number)
+      account.amounts.push(amountOf(payload))
       account.last = [version, messageId, offset, key, publishedAt, contentType, headers]
       return account
     },
@@ -61,8 +71,29 @@ export async function callKey(
   }
   const methods = {
     append: () => client.append(stream, key, events, { expectedVersion: call.expected, expectedVersions: call.others }),
-    update: () => client.update(stream, key, decide, { snapshot, allowTrimmed, dedupId }),
-    book: () => {
+    update: () => {
+      const clone = typeof snapshot?.state === 'object' && !call.noClone ? structuredClone : undefined
+      return client.update(stream, key, decide, { snapshot, clone, allowTrimmed, dedupId })
+    },
+    spend: () => {
+      let folded = 0
+      const initial = { balance: 0, card: { frozen: false } }
+      const fold = (wallet: typeof initial, { payload }: { payload: unknown }) => {
+        folded++
+        wallet.balance += amountOf(payload)
+        wallet.card.frozen ||= payload === 0
+        return wallet
+      }
+      const decide = ({ state }: { state: typeof initial }) => {
+        seen = { state, folded }
+        if (state.card.frozen) {
+          throw new LeatError('frozen', '')
+        }
+        return events
+      }
+      return client.update(stream, key, decide, { snapshots: { stream: `${stream}.snapshots`, initial, fold } })
+    },
+    book: async () => {
       const states: number[][] = []
       const book = ({ state }: { state: Account }) => {
         const covered = state.covers(call.amount)
@@ -73,7 +104,8 @@ export async function callKey(
         }
         return covered ? events : []
       }
-      return client.update(stream, key, book, { cache, dedupId })
+      const own = call.noClone ? new EntityCache({ ...cache.options, clone: undefined }) : cache
+      return client.update(stream, key, book, { cache: own, dedupId })
     },
     fold: () => {
       let folded = 0
@@ -96,6 +128,10 @@ export async function callKey(
   }
   return methods[call.method]().then(
     (stored) => ({ ...seen, stored: stored.map(({ version }) => version) }),
-    ({ code, uncertain, retryable }: LeatError) => ({ ...seen, error: uncertain && !retryable ? 'uncertain' : code }),
+    ({ code, uncertain, retryable, message }: LeatError) => ({
+      ...seen,
+      error: uncertain && !retryable ? 'uncertain' : code,
+      ...(call.explain && { text: message }),
+    }),
   )
 }

@@ -1,29 +1,23 @@
-// How update copies states: with the program's own functions, and by default.
+// How update makes and copies states, and which snapshots it starts from.
 
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { setImmediate } from 'node:timers/promises'
 import { EntityCache, type Snapshot } from '../index.js'
 import { quiet } from './broker.js'
 
-/** The client remembers which classes have changed, so each test has its own. */
 async function setup(stream: string) {
-  class Wallet {
-    static readonly standard = new Wallet()
-    static readonly constant = new Wallet()
-    balance = 100
-    limit = 0
-  }
   const leat = quiet()
-  await leat.declare(stream, { kind: 'stream', policy: { versioned: true } })
+  for (const name of [stream, `${stream}.s`]) {
+    await leat.declare(name, { kind: 'stream', policy: { versioned: true } })
+  }
   await leat.append(stream, 'ann', [50], { expectedVersion: 0 })
   const stored = async (key = 'ann') => (await leat.load(stream, key)).messages.map(({ payload }) => payload)
   const update = <S>(snapshot: Snapshot<S>, decide: (state: S) => number[] | Promise<number[]>, clone?: (state: S) => S) =>
     leat.update<number, S>(stream, 'ann', (history) => decide(history.snapshot?.state as S), { snapshot, clone })
-  return { leat, stream, Wallet, stored, update }
+  return { leat, stream, stored, update }
 }
 
-test('own functions replace the guess about constants', async () => {
+test('a clone function decides what states share', async () => {
   const { leat, stream, stored, update } = await setup('own-copies')
   class Account {
     #balance = 0
@@ -44,93 +38,72 @@ test('own functions replace the guess about constants', async () => {
   }
   assert.deepEqual(await stored('bob'), [1, 2, 4])
   assert.deepEqual(await stored(), [50, 1, 1, 1])
-  assert.throws(() => new EntityCache({ makeInitial, fold: (same) => same }), /needs clone/)
+  assert.throws(() => new EntityCache({ makeInitial, fold: (same) => same }), /clone: structuredClone/)
 })
 
-test('keys share no static member that the fold changes', async () => {
-  for (const keys of [
-    ['ann', 'bob', 'bob', 'eve'],
-    ['bob', 'bob', 'ann', 'eve'],
-  ]) {
-    const { leat, stream, Wallet, stored } = await setup(`static-${keys[0]}`)
-    const initial = { wallet: Wallet.standard, constant: Wallet.constant }
-    const cache = new EntityCache<number, typeof initial>({
-      initial,
-      fold(state, { payload }) {
-        state.wallet.balance += payload
-        return state
-      },
-    })
-    for (const key of keys) {
-      await leat.update(stream, key, ({ state }) => (state.constant === Wallet.constant ? [state.wallet.balance] : []), { cache })
-    }
-    assert.deepEqual((await Promise.all(['ann', 'bob', 'eve'].map(stored))).flat(), [50, 150, 100, 200, 100])
-    assert.equal(Wallet.standard.balance, 100)
+test('keys do not share an initial state', async () => {
+  const { leat, stream, stored } = await setup('initial-states')
+  const initial = { amounts: [1] }
+  const fold = (state: typeof initial, { payload }: { payload: number }) => {
+    state.amounts.push(payload)
+    return state
+  }
+  const decide = ({ state }: { state: typeof initial }) => [state.amounts.splice(0).length]
+  const cache = new EntityCache({ initial, clone: structuredClone, fold })
+  for (const key of ['ann', 'bob']) {
+    await leat.update(stream, key, decide, { cache })
+    await leat.update(stream, key, decide, { cache })
+    await leat.update(stream, key, decide, { snapshots: { stream: `${stream}.s`, initial, fold } })
+  }
+  assert.deepEqual([await stored(), await stored('bob'), initial], [[50, 2, 3, 4], [1, 2, 3], { amounts: [1] }])
+
+  for (const other of [new Map(), { opened: new Date() }, new (class Account {})(), Number.NaN]) {
+    const snapshots = { stream: `${stream}.s`, initial: other, fold: () => other }
+    await assert.rejects(
+      leat.update(stream, 'eve', () => [1], { snapshots }),
+      /plain JSON/,
+    )
   }
 })
 
-test("a decision's changes are taken back, and the application's remain", async () => {
-  for (const early of [false, true]) {
-    const { Wallet, stored, update } = await setup(`two-changes-${early}`)
-    const state = { wallet: new Wallet(), constant: new Wallet() }
-    let calls = 0
-    const meanwhile = () => calls++ === 0 && Object.assign(state.wallet, { limit: 500 })
-    for (let n = 0; n < 2; n++) {
-      await update({ version: 1, state }, async ({ wallet, constant }) => {
-        wallet.balance -= 70
-        await (early ? meanwhile() : setImmediate().then(meanwhile))
-        wallet.balance -= 5
-        return constant === state.constant ? [wallet.balance + wallet.limit] : []
-      })
-    }
-    assert.deepEqual([await stored(), { ...state.wallet }], [[50, 25, 525], { balance: 100, limit: 500 }])
+test('a primitive that the fold turns into an object needs a clone function too', async () => {
+  const { leat, stream, stored } = await setup('growing-states')
+  const cache = new EntityCache<number, number[] | null>({ initial: null, fold: (_, { payload }) => [payload] })
+  for (const key of ['ann', 'bob']) {
+    await assert.rejects(
+      leat.update(stream, key, () => [1], { cache }),
+      /needs a clone function/,
+    )
   }
+  assert.deepEqual([await stored(), await stored('bob')], [[50], []])
 })
 
-test('nothing is stored if both have changed a field', async () => {
-  const { Wallet, stored, update } = await setup('one-field')
-  const state = new Wallet()
-  const decide = async (own: typeof state) => {
-    await setImmediate()
-    own.balance -= 70
-    state.balance = 500
-    return [1]
+test('new events are folded on a state that decide has not changed', async () => {
+  const { leat, stream, stored } = await setup('untouched-states')
+  await leat.append(stream, 'bob', [[1]], { expectedVersion: 0 })
+  const fold = (amounts: number[] | null, { payload }: { payload: number[] }) => {
+    assert.notEqual(amounts?.length, 0)
+    return amounts?.concat(payload) ?? payload
   }
-  await assert.rejects(update({ version: 1, state }, decide), /Wallet.*clone/)
-  assert.deepEqual([await stored(), state.balance], [[50], 500])
+  const snapshots = { stream: `${stream}.s`, initial: null, fold }
+  await leat.update<number[], number[] | null>(stream, 'bob', ({ state }) => [state?.splice(0) ?? []], { snapshots })
+  assert.deepEqual(await stored('bob'), [[1], [1]])
 })
 
-test('a later change to the state that a decision got leads to no wrong event', async () => {
-  const { Wallet, stored, update } = await setup('kept-state')
-  const snapshot = { version: 1, state: new Wallet() }
-  let kept = new Wallet()
-  const pay = (amount: number) =>
-    update(snapshot, (state) => {
-      kept = state
-      return state.balance >= amount ? [-amount] : []
-    })
-  await pay(1)
-  kept.balance += 50
-  await pay(120)
-  await pay(2)
-  await assert.rejects(
-    update(snapshot, ({ balance }) => [balance]),
-    /Wallet.*clone/,
-  )
-  snapshot.version = 3
-  await pay(130)
-  assert.deepEqual(await stored(), [50, -1, -2, -130])
-})
-
-test('concurrent decisions each change their own state', async () => {
-  const { Wallet, stored, update } = await setup('concurrent-copies')
-  const snapshot = { version: 1, state: new Wallet() }
-  const pay = (amount: number) =>
-    update(snapshot, async (own) => {
-      await setImmediate()
-      own.balance -= amount
-      return [own.balance]
-    })
-  await Promise.all([10, 20, 30].map(pay))
-  assert.deepEqual([(await stored()).sort(), snapshot.state.balance], [[50, 70, 80, 90], 100])
+test('a snapshot is ignored once the initial state has other fields', async () => {
+  const { leat, stream } = await setup('changed-states')
+  const folds = async (initial: object, state: object) => {
+    let folded = 0
+    const snapshots = { stream: `${stream}.s`, every: 1, initial, fold: () => (++folded ? state : initial) }
+    await leat.update(stream, 'ann', () => [], { snapshots })
+    return folded
+  }
+  const programs: [object, object][] = [
+    [{ balance: 0, shops: { a: 0 } }, { shops: { b: 1 } }], // a fold may delete fields
+    [{ balance: 0, shops: {}, frozen: false }, { frozen: true }],
+    [{ balance: 0, shops: {} }, { balance: 1 }],
+  ]
+  for (const program of programs) {
+    assert.deepEqual([await folds(...program), await folds(...program)], [1, 0])
+  }
 })
