@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"reflect"
 	"slices"
 	"strconv"
 	"time"
@@ -106,7 +107,7 @@ var ErrHistoryTrimmed = errors.New("retention has removed a part of the key's hi
 // UpdateConfig configures UpdateWith. The zero value is valid.
 type UpdateConfig struct {
 	// Snapshot, if set, lets the update load only the messages after the snapshot's version. See LoadAfter. Each call of
-	// the callback gets a copy of its State; see WithClone.
+	// the callback gets a copy of its State, so a State that holds a reference needs WithClone.
 	Snapshot *Snapshot
 	// AllowTrimmed lets the update proceed even if retention has removed part of the key's history.
 	AllowTrimmed bool
@@ -119,27 +120,30 @@ type UpdateConfig struct {
 }
 
 // WithClone returns the config with a function that copies the State of its Snapshot. The copy must share nothing that the
-// callback changes. The default uses reflection, and shares functions, channels, pointers to something with a lock, and
-// what it takes for constants: errors, and pointers to package-level data.
+// callback changes. Only a State that holds no reference needs none; see EntityCacheConfig.Clone.
 func (c UpdateConfig) WithClone(clone func(state any) any) UpdateConfig {
 	c.clone = clone
 	return c
 }
 
-// decideOnCopy keeps a decision from changing the application's snapshot.
-func (c UpdateConfig) decideOnCopy(history KeyHistory, decide func(KeyHistory) ([]api.Message, error)) ([]api.Message, error) {
-	given := history.Snapshot
-	if given == nil {
-		return decide(history)
+// checkClone refuses a snapshot whose state the config cannot copy.
+func (c UpdateConfig) checkClone() error {
+	if c.Snapshot == nil || c.Snapshot.State == nil || c.clone != nil || !holdsReference(reflect.TypeOf(c.Snapshot.State)) {
+		return nil
 	}
-	decideOn := func(state any) ([]api.Message, error) {
-		history.Snapshot = &Snapshot{Version: given.Version, State: state, Basis: given.Basis}
-		return decide(history)
+	return fmt.Errorf("update: the snapshot's state holds a reference, so pass config.WithClone(func(state any) any "+
+		"{ /* return a copy of state.(%T) */ }). %s", c.Snapshot.State, cloneAdvice)
+}
+
+// isolate returns a history with a copy of its snapshot, so that a decision cannot change the application's.
+func (c UpdateConfig) isolate(history KeyHistory) KeyHistory {
+	if history.Snapshot != nil {
+		history.Snapshot = new(*history.Snapshot)
+		if c.clone != nil && history.Snapshot.State != nil {
+			history.Snapshot.State = c.clone(history.Snapshot.State)
+		}
 	}
-	if c.clone != nil && given.State != nil {
-		return decideOn(c.clone(given.State))
-	}
-	return decideOnDefaultCopy(given.State, decideOn)
+	return history
 }
 
 // appendDecision appends the messages of an update, with the version and the basis that they rest on.
@@ -173,6 +177,9 @@ func (c *Client) Update(ctx context.Context, stream, key string, decide func(api
 // UpdateWith is Update with options.
 func (c *Client) UpdateWith(ctx context.Context, stream, key string, config UpdateConfig, decide func(KeyHistory) ([]api.Message, error),
 ) (api.PublishResult, error) {
+	if err := config.checkClone(); err != nil {
+		return api.PublishResult{}, err
+	}
 	retries := supervise.Backoff{Min: 2 * time.Millisecond, Max: 200 * time.Millisecond}
 	var conflict error
 	for pause := time.Duration(0); ; {
@@ -191,7 +198,7 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 		if !config.AllowTrimmed && slices.ContainsFunc(history.Gaps, isRetentionGap) {
 			return api.PublishResult{}, fmt.Errorf("update %q in %s: %w", key, stream, ErrHistoryTrimmed)
 		}
-		messages, err := config.decideOnCopy(history, decide)
+		messages, err := decide(config.isolate(history))
 		if err != nil || len(messages) == 0 {
 			return api.PublishResult{}, err
 		}

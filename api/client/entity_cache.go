@@ -6,7 +6,8 @@ import (
 	"container/list"
 	"context"
 	"errors"
-	"log/slog"
+	"fmt"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -25,22 +26,20 @@ type EntityCacheConfig[S any] struct {
 	MaxKeys int
 	// TTL is how long after its last load a key is loaded again. Default: 5 minutes.
 	TTL time.Duration
-	// Clone returns a copy of a state that shares nothing that Fold or a decision changes. The default uses reflection, and
-	// guesses which parts are constants. It cannot copy a function, a channel, or a pointer to something with a lock, and a
-	// state that has one is not cached.
+	// Clone returns a copy of a state that shares nothing that Fold or a decision changes. It is required if S holds a
+	// reference: a pointer, slice, map, interface, function or channel, at any depth. A string or a time.Time is none.
 	Clone func(S) S
-	// Initial returns a new state for a key, before its first event. It needs Fold and Clone. Default: the zero value.
+	// Initial returns a new state for a key, before its first event. It needs Fold. Default: the zero value.
 	Initial func() S
-	// Strict keeps new events from being stored if the fold returns any error for them; see Snapshots.Strict.
+	// Deprecated: Strict has no effect, because an event that the fold refuses is never stored.
 	Strict bool
 }
 
 // EntityCache remembers the states of keys, so that its Update can decide and append without loading first. The broker
 // refuses an append that rests on an outdated state, and Update then loads the key. Goroutines may use it concurrently.
 type EntityCache[S any] struct {
-	client   *Client
-	config   EntityCacheConfig[S]
-	warnOnce sync.Once
+	client *Client
+	config EntityCacheConfig[S]
 
 	mu       sync.Mutex
 	entities map[entityName]*list.Element
@@ -71,14 +70,20 @@ func NewEntityCache[S any](c *Client, config EntityCacheConfig[S]) (*EntityCache
 	if (config.Fold == nil) == (config.Snapshots.Fold == nil) || config.Fold != nil && config.Snapshots.Stream != "" || config.MaxKeys < 0 || config.TTL < 0 {
 		return nil, errors.New("new entity cache: it needs either Fold or Snapshots, and no negative limit")
 	}
-	if config.Initial != nil && (config.Fold == nil || config.Clone == nil) {
-		return nil, errors.New("new entity cache: Initial needs Fold and Clone")
+	if config.Initial != nil && config.Fold == nil {
+		return nil, errors.New("new entity cache: Initial needs Fold; with Snapshots, set their Initial")
+	}
+	if config.Clone == nil {
+		if t := reflect.TypeFor[S](); holdsReference(t) {
+			return nil, fmt.Errorf("new entity cache: the state holds a reference, so set Clone: func(state %[1]s) %[1]s "+
+				"{ /* return a copy */ }. %s", t, cloneAdvice)
+		}
+		config.Clone = func(state S) S { return state }
 	}
 	if config.Fold != nil {
 		config.Snapshots.Fold = config.Fold
 		config.Snapshots.Initial = config.Initial
 	}
-	config.Snapshots.Strict = config.Snapshots.Strict || config.Strict
 	config.MaxKeys = cmp.Or(config.MaxKeys, 10_000)
 	config.TTL = cmp.Or(config.TTL, 5*time.Minute)
 	return &EntityCache[S]{client: c, config: config, entities: map[entityName]*list.Element{}}, nil
@@ -94,27 +99,23 @@ func (c *EntityCache[S]) Update(ctx context.Context, stream, key string, config 
 	}
 	e := c.take(entityName{stream, key})
 	var decided []api.Message
-	keepAndDecide := func(state S, refold func() (S, error)) ([]api.Message, error) {
-		c.keep(&e, state)
-		if e.basis != "" {
-			refold = func() (S, error) { return c.copyOf(e.state) }
-		}
+	kept := func() (S, error) { return c.config.Clone(e.state), nil }
+	keepAndDecide := func(state S) ([]api.Message, error) {
+		e.state = c.config.Clone(state) // the callback may change its own
+		e.events = nil
 		messages, err := decide(state)
 		if err != nil {
 			return nil, err
 		}
 		decided = c.client.asStored(ctx, messages)
-		return messages, c.config.Snapshots.check(refold, key, e.version, decided)
-	}
-	onCached := func(state S) ([]api.Message, error) {
-		return keepAndDecide(state, func() (S, error) { return state, errUncopyable }) // the update then loads
+		return messages, c.config.Snapshots.check(kept, key, e.version, decided)
 	}
 	var done bool
-	if result, done, err = c.tryRemembered(ctx, e, config, onCached); !done {
+	if result, done, err = c.tryRemembered(ctx, e, config, keepAndDecide); !done {
 		e.basis = ""
-		result, err = updateState(ctx, c.client, stream, key, c.config.Snapshots, config, func(h KeyHistory, state S, refold func() (S, error)) ([]api.Message, error) {
+		result, err = updateState(ctx, c.client, stream, key, c.config.Snapshots, config, func(h KeyHistory, state S, _ func() (S, error)) ([]api.Message, error) {
 			c.loaded(&e, h)
-			return keepAndDecide(state, refold)
+			return keepAndDecide(state)
 		})
 	}
 	e.appended(decided, result.Messages)
@@ -164,30 +165,6 @@ func (c *EntityCache[S]) loaded(e *entity[S], h KeyHistory) {
 	if slices.ContainsFunc(h.Gaps, isRetentionGap) {
 		e.basis = ""
 	}
-}
-
-// keep gives an entity a copy of its current state, which the callback cannot change.
-func (c *EntityCache[S]) keep(e *entity[S], state S) {
-	var err error
-	e.events = nil
-	if e.state, err = c.copyOf(state); err != nil {
-		e.basis = ""
-		c.warnOnce.Do(func() {
-			slog.Warn("the state is not cached, because it cannot be copied; set Clone", "stream", e.stream)
-		})
-	}
-}
-
-var errUncopyable = errors.New("the state cannot be copied")
-
-func (c *EntityCache[S]) copyOf(state S) (S, error) {
-	if c.config.Clone != nil {
-		return c.config.Clone(state), nil
-	}
-	if fresh, whole := clone(state); whole {
-		return fresh, nil
-	}
-	return state, errUncopyable
 }
 
 // asStored returns messages with their causes and trace, but without the causes' header, which the broker does not store.

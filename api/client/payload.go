@@ -93,11 +93,6 @@ const payloadErrorClass = "PayloadError"
 // isPayloadError reports whether err comes from Decode.
 func isPayloadError(err error) bool { return toNackError(err).Class == payloadErrorClass }
 
-// isDecodingError reports whether err comes from Decode, or is a syntax or type error of encoding/json.
-func isDecodingError(err error) bool {
-	return isPayloadError(err) || errors.As(err, new(*json.UnmarshalTypeError)) || errors.As(err, new(*json.SyntaxError))
-}
-
 // headerOf returns a header of a message, or nil.
 func headerOf(content api.Content, name string) (value any) {
 	var headers map[string]json.RawMessage

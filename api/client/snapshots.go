@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -15,17 +16,18 @@ import (
 
 // Snapshots says how UpdateState derives the state of a key from its events, and where it keeps snapshots of that state.
 type Snapshots[S any] struct {
-	// Stream is a versioned stream that has the snapshots, under the keys of their entities. Use a new one when Fold or S changes.
+	// Stream is a versioned stream that has the snapshots, under the keys of their entities. Use a new one when Fold changes.
+	// A snapshot whose fields do not match S is ignored and replaced.
 	Stream string
 	// Every is the number of events after which a new snapshot is stored. Default: 100.
 	Every int
 	// Fold returns the state after an event. It may change the state that it gets, but nothing else. It also checks new
-	// events before they are stored, when their IDs, offsets, versions and times are provisional.
+	// events before they are stored, when their IDs, offsets, versions and times are provisional. If it returns an
+	// error for one, none is stored.
 	Fold func(state S, event api.StreamMessage) (S, error)
 	// Initial returns a new state for a key, before its first event. Default: the zero value.
 	Initial func() S
-	// Strict keeps new events from being stored if Fold returns any error for them. By default, only an error of Decode does,
-	// or a syntax or type error of encoding/json: a fold may fail on purpose, as after an event that closes the entity.
+	// Deprecated: Strict has no effect, because an event that Fold refuses is never stored.
 	Strict bool
 }
 
@@ -66,7 +68,7 @@ func (s Snapshots[S]) check(fresh func() (S, error), key string, version int64, 
 			MessageID: id, OriginMessageID: id, Offset: new(domain.Offset(id)), Version: version + 1 + int64(i), PublishedAt: new(time.Now().UTC()),
 		}))
 	}
-	if err != nil && (s.Strict || isDecodingError(err)) {
+	if err != nil {
 		return fmt.Errorf("the new events were not stored: fold: %w", err)
 	}
 	return nil
@@ -81,8 +83,8 @@ type storedSnapshot[S any] struct {
 
 // UpdateState is UpdateWith for a callback that decides on the key's state. It folds only the events after the key's latest
 // snapshot, and stores a new snapshot when there are enough of them. The state has to survive encoding as JSON. If a snapshot
-// cannot be stored, that is logged to slog.Default(), and the update still succeeds. If Fold cannot decode a new event, nothing
-// is stored; see Snapshots.Strict.
+// cannot be stored, that is logged to slog.Default(), and the update still succeeds. If Fold refuses a new event, nothing
+// is stored.
 func UpdateState[S any](
 	ctx context.Context, c *Client, stream, key string, snapshots Snapshots[S], config UpdateConfig, decide func(state S) ([]api.Message, error),
 ) (api.PublishResult, error) {
@@ -117,9 +119,8 @@ func updateState[S any](
 	if err != nil {
 		return api.PublishResult{}, err
 	}
-	if last := new(storedSnapshot[S]); len(latest.Messages) > 0 && Decode(latest.Messages[0].Content, last) == nil && last.Version > 0 {
-		config.Snapshot = &Snapshot{Version: last.Version, Basis: last.Basis}
-	}
+	var misfit error
+	config.Snapshot, misfit = snapshotIn[S](latest)
 	var (
 		fresh    api.Message
 		unstored error
@@ -144,12 +145,16 @@ func updateState[S any](
 			return nil, err
 		}
 		// A snapshot of a trimmed history would hide the gap from later updates.
-		if snapshots.isDue(len(h.Messages)) && !slices.ContainsFunc(h.Gaps, isRetentionGap) {
+		if (misfit != nil || snapshots.isDue(len(h.Messages))) && !slices.ContainsFunc(h.Gaps, isRetentionGap) {
 			fresh, unstored = encodeSnapshot(storedSnapshot[S]{h.Version, state, h.Basis})
 		}
 		return decide(h, state, fold)
 	})
-	if err == nil && unstored == nil && fresh.Payload != nil {
+	if misfit != nil && errors.Is(err, ErrHistoryTrimmed) {
+		return result, fmt.Errorf("%w, and its snapshot does not match the state's type (%s). "+convertAdvice, err, misfit.Error(), key, snapshots.Stream)
+	}
+	// Replace a misfit even after a refusal, or an entity that refuses everything would be replayed for ever.
+	if (err == nil || misfit != nil) && unstored == nil && fresh.Payload != nil {
 		fresh.RoutingKey = key
 		fresh.ExpectedVersion = &latest.Version
 		storing, cancel := context.WithTimeout(WithCauses(ctx), stallSeconds*time.Second)
@@ -160,6 +165,22 @@ func updateState[S any](
 		slog.WarnContext(ctx, "the snapshot was not stored", "stream", snapshots.Stream, "error", unstored)
 	}
 	return result, err
+}
+
+const convertAdvice = `To convert the snapshot, load the last message of key %q in %s, change its "state" to the new type, ` +
+	`keep the rest of its payload, and publish that to the same stream and key`
+
+// snapshotIn returns the version and basis of the snapshot in a page, if there is one. If its state is no S, misfit says why.
+func snapshotIn[S any](latest api.KeyPage) (_ *Snapshot, misfit error) {
+	var last storedSnapshot[json.RawMessage]
+	found := len(latest.Messages) > 0 && Decode(latest.Messages[0].Content, &last) == nil && last.Version > 0 && last.State != nil
+	if !found {
+		return nil, nil
+	}
+	if err := checkSnapshotFields[S](latest.Messages[0].Content); err != nil {
+		return nil, err
+	}
+	return &Snapshot{Version: last.Version, Basis: last.Basis}, nil
 }
 
 // encodeSnapshot refuses a state that would come back different, such as one with unexported fields.

@@ -1,11 +1,11 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -28,9 +28,11 @@ type keyCall struct {
 	Every          int
 	Amount         int
 	Quietly        bool
+	NoClone        bool
+	Explain        bool
 }
 
-// account is the state of the call "book". A pointer and unexported fields make it hard to copy.
+// account is the state of the call "book".
 type account struct {
 	amounts []int
 	last    []any
@@ -39,13 +41,16 @@ type account struct {
 func (j *job) book(ctx context.Context, c keyCall, seen eventFields) (_ api.PublishResult, err error) {
 	if j.cache == nil {
 		config := client.EntityCacheConfig[*account]{MaxKeys: j.Cache.MaxKeys, TTL: time.Duration(j.Cache.TTL) * time.Millisecond}
+		config.Initial = func() *account { return &account{} }
 		config.Fold = func(a *account, event api.StreamMessage) (*account, error) {
 			var amount int
 			err := client.Decode(event.Content, &amount)
-			a = cmp.Or(a, &account{})
 			a.amounts = append(a.amounts, amount)
 			a.last = []any{event.Version, event.MessageID, event.Offset, event.RoutingKey, event.PublishedAt, event.ContentType, event.Headers}
 			return a, err
+		}
+		if !c.NoClone {
+			config.Clone = func(a *account) *account { return &account{slices.Clone(a.amounts), a.last} }
 		}
 		if j.cache, err = client.NewEntityCache(j.leat, config); err != nil {
 			return api.PublishResult{}, err
@@ -53,7 +58,6 @@ func (j *job) book(ctx context.Context, c keyCall, seen eventFields) (_ api.Publ
 	}
 	var states [][]int
 	return j.cache.Update(ctx, j.Channel, c.Key, client.UpdateConfig{DedupID: c.DedupID}, func(a *account) ([]api.Message, error) {
-		a = cmp.Or(a, &account{})
 		states = append(states, append([]int{}, a.amounts...))
 		seen["states"] = states
 		seen["last"] = a.last
@@ -72,10 +76,42 @@ func (j *job) book(ctx context.Context, c keyCall, seen eventFields) (_ api.Publ
 	})
 }
 
+// wallet is the state of the call "spend".
+type wallet struct {
+	Balance int `json:"balance"`
+	Card    struct {
+		Frozen bool `json:"frozen"`
+	} `json:"card"`
+}
+
+func (j *job) spend(ctx context.Context, c keyCall, seen eventFields) (api.PublishResult, error) {
+	folded := 0
+	snapshots := client.Snapshots[wallet]{Stream: j.Channel + ".snapshots", Every: c.Every}
+	snapshots.Fold = func(w wallet, event api.StreamMessage) (wallet, error) {
+		var amount int
+		err := client.Decode(event.Content, &amount)
+		folded++
+		w.Balance += amount
+		w.Card.Frozen = w.Card.Frozen || amount == 0
+		return w, err
+	}
+	return client.UpdateState(ctx, j.leat, j.Channel, c.Key, snapshots, client.UpdateConfig{}, func(w wallet) ([]api.Message, error) {
+		seen["state"] = w
+		seen["folded"] = folded
+		if w.Card.Frozen {
+			return nil, api.NewProblem("frozen", "")
+		}
+		return c.Events, nil
+	})
+}
+
 func (j *job) runKeyCalls(ctx context.Context) error {
 	for _, c := range j.Calls {
 		seen := eventFields{}
 		result, err := j.runKeyCall(ctx, c, seen)
+		if err != nil && c.Explain {
+			seen["text"] = err.Error()
+		}
 		switch {
 		case errors.As(err, new(*client.UnansweredError)):
 			seen["error"] = "uncertain"
@@ -123,6 +159,8 @@ func (j *job) runKeyCall(ctx context.Context, c keyCall, seen eventFields) (api.
 		return j.leat.AppendIf(ctx, j.Channel, c.Key, c.Expected, c.Others, c.Events...)
 	case "book":
 		return j.book(ctx, c, seen)
+	case "spend":
+		return j.spend(ctx, c, seen)
 	case "fold":
 		folded := 0
 		snapshots := client.Snapshots[[]int]{Stream: j.Channel + ".snapshots", Every: c.Every}
@@ -139,7 +177,13 @@ func (j *job) runKeyCall(ctx context.Context, c keyCall, seen eventFields) (api.
 			return c.Events, nil
 		})
 	case "update":
-		return j.leat.UpdateWith(ctx, j.Channel, c.Key, client.UpdateConfig{Snapshot: c.Snapshot, AllowTrimmed: c.AllowTrimmed, DedupID: c.DedupID}, decide)
+		config := client.UpdateConfig{Snapshot: c.Snapshot, AllowTrimmed: c.AllowTrimmed, DedupID: c.DedupID}
+		if c.Snapshot != nil && !c.NoClone {
+			if state, ok := c.Snapshot.State.(map[string]any); ok {
+				config = config.WithClone(func(any) any { return maps.Clone(state) })
+			}
+		}
+		return j.leat.UpdateWith(ctx, j.Channel, c.Key, config, decide)
 	default:
 		page, err := j.leat.LoadFrom(ctx, j.Channel, c.Key, c.From)
 		_, _ = decide(client.KeyHistory{KeyPage: page})

@@ -3,10 +3,8 @@ package integration_test
 import (
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -74,10 +72,10 @@ func TestUpdateStoresNoEventThatItsFoldRefuses(t *testing.T) {
 		return a, err
 	}
 	_, err := client.NewEntityCache(leat, client.EntityCacheConfig[account]{Fold: fold, Initial: initial})
-	require.ErrorContains(t, err, "Clone")
-	cache, err := client.NewEntityCache(leat, client.EntityCacheConfig[account]{Fold: fold, Initial: initial, Clone: maps.Clone[account], Strict: true})
+	require.ErrorContains(t, err, "Clone: func(state map[string]int64) map[string]int64")
+	cache, err := client.NewEntityCache(leat, client.EntityCacheConfig[account]{Fold: fold, Initial: initial, Clone: maps.Clone[account]})
 	require.NoError(t, err)
-	snapshots := client.Snapshots[account]{Stream: "balances", Every: 1, Fold: fold, Initial: initial, Strict: true}
+	snapshots := client.Snapshots[account]{Stream: "balances", Every: 1, Fold: fold, Initial: initial}
 
 	for _, key := range []string{"cached", "loaded"} {
 		book := func(amount any) (err error) {
@@ -103,97 +101,31 @@ func TestUpdateStoresNoEventThatItsFoldRefuses(t *testing.T) {
 	}
 }
 
-// A fold may close an entity by failing at its last event, so by default only an event that it cannot decode is refused.
-func TestUpdateStoresAnEventThatClosesItsEntity(t *testing.T) {
+func TestUpdateReplacesASnapshotOfAnotherType(t *testing.T) {
 	t.Parallel()
-	leat, closed := withVersionedStreams(t, "accounts", "balances"), errors.New("closed")
-	unmarshal := func(c api.Content, into any) error { return json.Unmarshal(c.Payload, into) }
-	for name, decode := range map[string]func(api.Content, any) error{"Decode": client.Decode, "Unmarshal": unmarshal} {
-		snapshots := client.Snapshots[int]{Stream: "balances", Fold: func(balance int, event api.StreamMessage) (amount int, err error) {
-			if err := decode(event.Content, &amount); err != nil {
-				return 0, fmt.Errorf("booking: %w", err)
-			}
-			if amount == 0 {
-				return 0, closed
-			}
-			return balance + amount, nil
-		}}
-		cache, err := client.NewEntityCache(leat, client.EntityCacheConfig[int]{Snapshots: snapshots})
-		require.NoError(t, err)
-		for _, cached := range []bool{false, true} {
-			key := fmt.Sprint(name, cached)
-			book := func(amount any) (err error) {
-				decide := func(int) ([]api.Message, error) { return oneEvent(amount) }
-				if cached {
-					_, err = cache.Update(t.Context(), "accounts", key, client.UpdateConfig{}, decide)
-				} else {
-					_, err = client.UpdateState(t.Context(), leat, "accounts", key, snapshots, client.UpdateConfig{}, decide)
-				}
-				return err
-			}
-			require.NoError(t, book(1), key)
-			require.ErrorContains(t, book(0.5), "not stored", key)
-			require.NoError(t, book(0), key)
-			require.ErrorIs(t, book(1), closed, key)
-		}
-	}
-}
-
-type limits struct {
-	credit int
-	shops  map[string]int
-	now    func() time.Time
-}
-
-// The client remembers which package-level data has changed, so each run of the test takes unused limits.
-var (
-	packageLimits [5000]limits
-	usedLimits    int
-)
-
-func unusedLimits() *limits {
-	usedLimits++
-	packageLimits[usedLimits] = limits{100, map[string]int{}, time.Now}
-	return &packageLimits[usedLimits]
-}
-
-func TestPackageLevelDataThatChangesIsNoConstant(t *testing.T) {
-	t.Parallel()
-	leat, constant := withVersionedStreams(t, "cards"), unusedLimits()
-	_, err := leat.Append(t.Context(), "cards", "ann", 0, api.Message{Payload: []byte("0")})
+	type before struct{ Events int }
+	type after struct{ Events, Last int }
+	leat, refusal := withVersionedStreams(t, "accounts", "balances"), errors.New("refused")
+	publishValue(t, leat, "accounts", "ann", 7)
+	old := client.Snapshots[before]{Stream: "balances", Every: 1, Fold: func(b before, _ api.StreamMessage) (before, error) {
+		return before{b.Events + 1}, nil
+	}}
+	_, err := client.UpdateState(t.Context(), leat, "accounts", "ann", old, client.UpdateConfig{}, func(before) ([]api.Message, error) { return nil, nil })
 	require.NoError(t, err)
-	var config client.UpdateConfig
-	update := func(l *limits, change func(*limits)) error {
-		config.Snapshot = &client.Snapshot{Version: 1, State: []*limits{constant, l}}
-		_, err := leat.UpdateWith(t.Context(), "cards", "ann", config, func(h client.KeyHistory) ([]api.Message, error) {
-			state, _ := h.Snapshot.State.([]*limits)
-			require.Same(t, constant, state[0])
-			change(state[1])
-			return oneEvent(state[1].credit)
-		})
-		return err
-	}
-	spent, raised, deep, both := unusedLimits(), unusedLimits(), unusedLimits(), unusedLimits()
+
+	folded := 0
+	snapshots := client.Snapshots[after]{Stream: "balances", Fold: func(a after, event api.StreamMessage) (after, error) {
+		folded++
+		a.Events++
+		err := client.Decode(event.Content, &a.Last)
+		return a, err
+	}}
 	for range 2 {
-		require.NoError(t, update(spent, func(l *limits) { l.credit -= 70 }))
-		require.NoError(t, update(raised, func(*limits) { raised.credit = 500 }))
-		require.ErrorContains(t, update(deep, func(l *limits) { l.shops["a"]++ }), "*integration_test.limits")
-		require.ErrorContains(t, update(both, func(l *limits) { l.credit--; both.credit = 500 }), "WithClone")
+		_, err := client.UpdateState(t.Context(), leat, "accounts", "ann", snapshots, client.UpdateConfig{}, func(a after) ([]api.Message, error) {
+			require.Equal(t, after{1, 7}, a)
+			return nil, refusal
+		})
+		require.Same(t, refusal, err)
 	}
-	require.Equal(t, []int{100, 500, 500}, []int{spent.credit, raised.credit, both.credit})
-
-	reloaded := unusedLimits()
-	require.Panics(t, func() { _ = update(reloaded, func(*limits) { panic("a bug") }) })
-	reloaded.credit = 7
-	require.NoError(t, update(reloaded, func(*limits) {}))
-
-	config = config.WithClone(func(any) any { return []*limits{constant, new(*both)} })
-	require.NoError(t, update(both, func(l *limits) { l.credit-- }))
-	history, err := leat.Load(t.Context(), "cards", "ann")
-	require.NoError(t, err)
-	var stored []string
-	for _, event := range history.Messages {
-		stored = append(stored, string(event.Payload))
-	}
-	require.Equal(t, []string{"0", "30", "100", "30", "500", "7", "499"}, stored)
+	require.Equal(t, 1, folded)
 }

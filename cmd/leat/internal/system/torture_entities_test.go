@@ -70,6 +70,7 @@ func (e *entities) newCache(c *client.Client) *client.EntityCache[[]domain.Messa
 		Fold: func(ids []domain.MessageID, event api.StreamMessage) ([]domain.MessageID, error) {
 			return append(ids, event.MessageID), nil
 		},
+		Clone: slices.Clone[[]domain.MessageID],
 	})
 	require.NoError(e, err)
 	return cache
