@@ -1,7 +1,8 @@
 """The contract's scenarios for event sourcing. See test_contract.py.
 
 The job "keys" makes calls of append, update and load, one after another. For each, the driver says the history that it
-has seen, and the versions that were stored or the error. The decision of an update is the "events" of its call.
+has seen, and the versions that were stored or the error. The decision of an update is the "events" of its call. With
+"explain", the driver also says the error's text.
 """
 
 from __future__ import annotations
@@ -345,6 +346,70 @@ def a_repeated_update_with_a_cache_returns_its_first_result(s: Stage) -> None:
     assert [call["stored"] for call in seen] == [[1, 2], *[[1, 2], []] * 3]
 
 
+def a_state_that_can_change_needs_a_clone_function(s: Stage) -> None:
+    own = {"method": "update", "key": "ann", "snapshot": {"version": 1, "state": {"balance": 1}}, "events": [DEPOSIT]}
+    seen, requests = cached(s, *(call | {"noClone": True, "explain": True} for call in (book(1), own)))
+    assert ["clone" in call["text"].lower() for call in seen] == [True, True] and requests == ""
+
+
+def spend(key: str, *payloads: object) -> dict[str, Any]:
+    """An update with snapshots of {"balance": 0, "card": {"frozen": False}}. After the amount 0, it raises frozen."""
+    return {"method": "spend", "key": key, "events": [{"payload": payload} for payload in payloads], "explain": True}
+
+
+def an_event_that_the_fold_refuses_is_not_stored(s: Stage) -> None:
+    s.declare("stream", versioned=True)
+    s.api.declare(s.channel + ".snapshots", kind="stream", policy={"versioned": True})
+    wrong = book(1, events=[DEPOSIT, {"payload": "five"}], explain=True)
+    seen = calls(s, wrong, book(1), wrong, book(2), spend("ann", 5, "five"), spend("ann", 3))
+    assert [call["stored"] for call in seen[1::2]] == [[1], [2], [3]]
+    assert ["not stored: fold" in call["text"] for call in seen[::2]] == [True] * 3
+    assert [event.payload for event in s.api.load(s.channel, "ann").messages] == [1, 2, 3]
+
+
+def store_snapshot(s: Stage, key: str, state: object, *fields: str) -> None:
+    """Stores the snapshot of a program whose initial state has these fields."""
+    history = s.api.load(s.channel, key)
+    payload = {"version": history.version, "state": state, "basis": history.basis}
+    s.api.publish(s.channel + ".snapshots", payload | {"initialFields": [f"state.{f}" for f in fields]}, key=key)
+
+
+def a_snapshot_of_another_type_is_replaced(s: Stage) -> None:
+    s.declare("stream", versioned=True)
+    s.api.declare(s.channel + ".snapshots", kind="stream", policy={"versioned": True})
+    frozen, fields = {"card": {"frozen": True}, "balance": 100}, ("balance", "card", "card.frozen")
+    snapshots: dict[str, tuple[Any, ...]] = {
+        "healthy": (frozen, *fields),
+        "added": ({"balance": 100}, "balance"),
+        "nested": ({"balance": 100, "card": {}}, "balance", "card"),
+        "removed": (frozen | {"limit": 0}, *fields, "limit"),
+        "renamed": ({"balance": 100, "card": {"blocked": True}}, "balance", "card", "card.blocked"),
+    }
+    for key, snapshot in snapshots.items():
+        s.api.append(s.channel, key, 100, 0, expected_version=0)
+        store_snapshot(s, key, *snapshot)
+    seen = calls(s, *(spend(key, -1) for key in [*snapshots] * 2))
+    assert [(call["state"], call["error"]) for call in seen] == [(frozen, "frozen")] * 10
+    assert [call["folded"] for call in seen] == [0, 2, 2, 2, 2] + [0] * 5
+
+
+def a_snapshot_whose_events_are_gone_can_be_converted(s: Stage) -> None:
+    snapshots = s.channel + ".snapshots"
+    s.declare("stream", versioned=True, retention={"messages": 1})
+    s.api.declare(snapshots, kind="stream", policy={"versioned": True})
+    s.api.append(s.channel, "ann", 100, 20, expected_version=0)
+    eventually(lambda: s.api.load(s.channel, "ann").first == 2)
+    store_snapshot(s, "ann", {"balance": 120}, "balance")
+    [refused] = calls(s, spend("ann", -1))
+    assert refused["error"] == "history_trimmed" and "it lacks state.card" in refused["text"]
+    assert f'load the last message of key "ann" in {snapshots}, change its "state"' in refused["text"]
+
+    payload = s.api.load(snapshots, "ann").messages[-1].payload
+    payload["state"]["card"] = {"frozen": False}
+    s.api.publish(snapshots, payload, key="ann")
+    assert calls(s, spend("ann", -1)) == [{"state": payload["state"], "folded": 0, "stored": [3]}]
+
+
 def a_replacement_survives_a_lost_response(s: Stage) -> None:
     def lose_the_first_response(_: str, forward: Forward) -> tuple[int, Any] | None:
         responses.append(forward())
@@ -378,6 +443,10 @@ SCENARIOS = [
     a_shared_key_is_loaded_first,
     a_cache_forgets,
     a_repeated_update_with_a_cache_returns_its_first_result,
+    a_state_that_can_change_needs_a_clone_function,
+    an_event_that_the_fold_refuses_is_not_stored,
+    a_snapshot_of_another_type_is_replaced,
+    a_snapshot_whose_events_are_gone_can_be_converted,
     a_replacement_survives_a_lost_response,
 ]
 
