@@ -184,10 +184,15 @@ export function describe(error: unknown): { reason: string; errorClass?: string 
       return { reason: storable(error.message) || errorClass, errorClass }
     }
     const text = String(error)
-    return { reason: storable(text === '[object Object]' ? JSON.stringify(error) : text) || 'the handler threw an empty text' }
+    const told = text === '[object Object]' ? JSON.stringify(error, withBigints) : text
+    return { reason: storable(told) || 'the handler threw an empty text' }
   } catch {
     return { reason: 'the handler threw a value that has no text' }
   }
+}
+
+function withBigints(_: string, value: unknown): unknown {
+  return typeof value === 'bigint' ? JSON.rawJSON(String(value)) : value
 }
 
 /** Truncates text to the length that the log stores, without lone surrogates, which the broker rejects. */

@@ -2,9 +2,8 @@
 
 import { LeatError } from './error.js'
 
-/** Begins the strings that stand for other values on their way through JSON.stringify and JSON.parse. */
+/** Begins the strings that stand for other values on their way through JSON.parse. */
 const tag = `bigint-${Math.random().toString(36).slice(2)}:`
-const tagged = new RegExp(`"${tag}(-?\\d+)"`, 'g')
 
 /** Returns the kind of an object whose content JSON.stringify would lose, such as Map, Blob or Uint8Array. */
 function opaque(value: unknown): string | undefined {
@@ -18,11 +17,14 @@ export function unsendable(detail: string, field = 'payload'): LeatError {
 }
 
 export function stringify(value: unknown): string {
-  let bigints = false
-  const text = JSON.stringify(value, function (this: Record<string, unknown>, name, member: unknown) {
+  const patched = 'toJSON' in BigInt.prototype
+  return JSON.stringify(value, function (this: Record<string, unknown>, name, member: unknown) {
     if (typeof member === 'bigint') {
-      bigints = true
-      return tag + member
+      return JSON.rawJSON(String(member))
+    }
+    // Applications give BigInt a toJSON that returns a string. An integer that parse has made a bigint has to stay a number.
+    if (patched && typeof this[name] === 'bigint' && !Number.isSafeInteger(Number(this[name]))) {
+      return JSON.rawJSON(String(this[name]))
     }
     const kind = opaque(member)
     const invalid = typeof member === 'number' ? !Number.isFinite(member) : member === null && this[name] instanceof Date
@@ -31,13 +33,17 @@ export function stringify(value: unknown): string {
     }
     return member
   })
-  return bigints ? text.replace(tagged, '$1') : text
+}
+
+/** Whether JSON may have an integer of 16 digits. The first test is the faster; the second leaves out fractions and most strings. */
+function mayHaveBigints(text: string): boolean {
+  return /\d{16}/.test(text) && /(?<![\w."])\d{16}/.test(text)
 }
 
 /** Decodes JSON. See ClientOptions.bigints. */
-export function parse(text: string, bigints?: boolean): unknown {
+export function parse(text: string, bigints = true): unknown {
   const plain: unknown = JSON.parse(text)
-  if (bigints === false || !/\d{16}/.test(text)) {
+  if (!bigints || !mayHaveBigints(text)) {
     return plain
   }
   let marked = ''
@@ -47,11 +53,7 @@ export function parse(text: string, bigints?: boolean): unknown {
     const [token] = found
     if (token === '"') {
       tokens.lastIndex = endOfString(text, found.index)
-    } else if (
-      /^-?\d{16,}$/.test(token) &&
-      !Number.isSafeInteger(Number(token)) &&
-      (bigints || String(Number(token)) !== token)
-    ) {
+    } else if (/^-?\d{16,}$/.test(token) && !Number.isSafeInteger(Number(token))) {
       marked += `${text.slice(copied, found.index)}"${tag}${token}"`
       copied = tokens.lastIndex
     }
@@ -76,7 +78,7 @@ function revive(value: unknown, replace: (text: string) => unknown): unknown {
 }
 
 /** Decodes a response or a frame, but leaves the payload of each message as its exact JSON text. bigints applies to headers. */
-export function parseMessages<T>(text: string, bigints?: boolean): T {
+export function parseMessages<T>(text: string, bigints = true): T {
   let quoted = ''
   let copied = 0
   const large: unknown[] = []
@@ -91,8 +93,8 @@ export function parseMessages<T>(text: string, bigints?: boolean): T {
       const isLarge = payload.length > Math.max(text.length / 4, 4096)
       quoted += text.slice(copied, start) + JSON.stringify(isLarge ? tag + (large.push(payload) - 1) : payload)
       copied = fields.lastIndex
-    } else if (bigints && /\d{16}/.test(text.slice(start, fields.lastIndex))) {
-      const headers = parse(text.slice(start, fields.lastIndex), true)
+    } else if (bigints && mayHaveBigints(text.slice(start, fields.lastIndex))) {
+      const headers = parse(text.slice(start, fields.lastIndex))
       quoted += text.slice(copied, start) + JSON.stringify(tag + (large.push(headers) - 1))
       copied = fields.lastIndex
     }

@@ -33,7 +33,7 @@ export function isJson(contentType?: string): boolean {
 /** Returns the fields of a message that have its content. Only a Blob needs a promise. */
 export function encode(payload: unknown, { contentType, headers }: ContentOptions): Content | Promise<Content> {
   if (payload instanceof Blob) {
-    const copy = headers && (parse(stringify(headers), true) as typeof headers) // the caller may change them meanwhile
+    const copy = headers && (parse(stringify(headers)) as typeof headers) // the caller may change them meanwhile
     return payload
       .arrayBuffer()
       .then((bytes) => encode(bytes, { contentType: contentType || payload.type || undefined, headers: copy }))

@@ -2,7 +2,7 @@ import { LeatError, noResponse, refused } from './error.js'
 import { exchange } from './exchange.js'
 import { describe } from './failure.js'
 import { http1Dispatcher } from './http1.js'
-import { parseMessages, stringify } from './json.js'
+import { parse, parseMessages, stringify } from './json.js'
 import { abortable } from './pauses.js'
 import type { Input, Method, Output, PathOf } from './types.js'
 
@@ -16,8 +16,8 @@ export interface ClientOptions {
   /** Receives non-fatal errors, such as lost connections and handler failures. Default: console.warn. */
   warn?: (text: string, cause?: unknown) => void
   /**
-   * Which integers of a payload arrive as bigints. Default: those whose digits a number would change. true: all beyond
-   * Number.MAX_SAFE_INTEGER, also in headers. false: none.
+   * Whether integers beyond Number.MAX_SAFE_INTEGER arrive as bigints, in payloads, headers and the results of call. false rounds
+   * them to numbers. Default: true.
    */
   bigints?: boolean
   /** false keeps the message of a handler from becoming the cause of what the handler publishes. */
@@ -102,7 +102,11 @@ export class Transport {
     }
     try {
       return stamped(
-        messages ? parseMessages(text, bigints) : type.startsWith('application/json') ? JSON.parse(text) : text,
+        messages
+          ? parseMessages<T>(text, bigints)
+          : type.startsWith('application/json')
+            ? (parse(text, bigints) as T)
+            : (text as T),
         log,
         messages,
       )

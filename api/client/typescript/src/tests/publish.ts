@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { LeatError } from '../index.js'
+import { LeatError, Nack } from '../index.js'
+import { parse, stringify } from '../json.js'
 import { broker, freePort, quiet } from './broker.js'
 
 test('publishes of the same moment share a request, and each gets its own response', async (t) => {
@@ -65,17 +66,52 @@ test('errors say what is wrong', async () => {
   )
 })
 
-test('with bigints, a 64-bit header is exact', async () => {
-  const leat = quiet(undefined, { bigints: true })
-  const headers = { tenant: 1234567890123456789n, nested: { payload: [-(2n ** 63n)] }, text: '1234567890123456789', small: 7 }
-  await leat.declare('wide-headers', { kind: 'stream', policy: { versioned: true } })
-  await leat.publish('wide-headers', 1, { key: 'ann', headers })
-  assert.deepEqual((await leat.load('wide-headers', 'ann')).messages[0]?.headers, headers)
-  for await (const message of leat.subscribe('wide-headers', { from: 'earliest' })) {
-    assert.deepEqual(message.headers, headers)
+const wide = {
+  tenant: 1234567890123456789n,
+  round: 1700000000000000000n, // a number would print the same digits
+  edges: [Number.MAX_SAFE_INTEGER, 2n ** 53n, -(2n ** 53n)],
+  nested: { payload: [-(2n ** 63n)] },
+  text: '€ 1234567890123456789',
+  fraction: 0.12345678901234566,
+}
+
+test('64-bit integers are exact wherever they arrive', async () => {
+  const leat = quiet()
+  const both = (message?: { payload?: unknown; headers?: unknown }) => [message?.payload, message?.headers]
+  const path = { name: 'wide' }
+  await leat.declare('wide', { kind: 'stream', policy: { versioned: true } })
+  await leat.declare('wide-copies')
+  const { messageId = 0 } = await leat.publish('wide', wide, { key: 'ann', headers: wide })
+  assert.deepEqual(both((await leat.load('wide', 'ann')).messages[0]), [wide, wide])
+  assert.deepEqual(both((await leat.call('get', '/v1/streams/{name}/messages', { path })).messages[0]), [wide, wide])
+  assert.deepEqual(both(await leat.call('get', '/v1/messages/{id}', { path: { id: messageId } })), [wide, wide])
+  for await (const { payload, headers } of leat.subscribe('wide', { from: 'earliest' })) {
+    await leat.publish('wide-copies', payload, { headers })
     break
   }
-  assert.equal(typeof (await quiet().load('wide-headers', 'ann')).messages[0]?.headers.tenant, 'number')
+  const stop = new AbortController()
+  const refuse = () => {
+    stop.abort()
+    throw new Nack('refused', { action: 'deadLetter' })
+  }
+  await leat.consume('wide-copies', refuse, { signal: stop.signal })
+  assert.deepEqual(both((await leat.deadLetters('wide-copies'))[0]), [wide, wide])
+
+  const rounding = quiet(undefined, { bigints: false })
+  const [rounded] = (await rounding.load<{ tenant: unknown }>('wide', 'ann')).messages
+  assert.deepEqual([rounded?.payload.tenant, rounded?.headers.tenant], [Number(wide.tenant), Number(wide.tenant)])
+})
+
+test('a number with a fraction or an exponent stays a number', () => {
+  const floats = '[1e21, 1e+300, 12345678901234567890.0, 12345678901234567890e0, 1e-12345678901234567890]'
+  assert.deepEqual(parse(floats), JSON.parse(floats))
+  assert.deepEqual(parse(stringify([1e20, 1e21])), [10n ** 20n, 1e21])
+})
+
+test("an application's toJSON of BigInt does not change a forwarded integer", (t) => {
+  Object.defineProperty(BigInt.prototype, 'toJSON', { value: () => 'text', configurable: true })
+  t.after(() => Reflect.deleteProperty(BigInt.prototype, 'toJSON'))
+  assert.equal(stringify([parse('1234567890123456789'), 5n]), '[1234567890123456789,"text"]')
 })
 
 test('warnings of the broker are logged', async () => {
