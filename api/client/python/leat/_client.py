@@ -404,9 +404,10 @@ class AsyncClient(EventStore, DeadLetters):
         :param exclusive: keep all other consumers away.
         :param single: get messages only when all single consumers that came earlier have left.
         :param priority: consumers with a higher one get messages first.
-        :param decode: makes the payload that handle gets: a pydantic model or TypeAdapter, a dataclass, or a function
-            that takes the payload. If it raises anything but a Nack, the message becomes a dead letter at once, with
-            the error class PayloadError.
+        :param decode: makes the payload that handle gets: a dataclass or an annotation such as list[Order], a pydantic
+            model or TypeAdapter, or a function that takes the payload. If it raises anything but a Nack, the message
+            becomes a dead letter at once, with the error class PayloadError. An annotation that cannot be filled from
+            JSON raises TypeError at the start.
         """
         work = Work(handle, concurrency, decode=decode)
         await self._consume(queue, work, prefetch, lease, keys, exclusive, single, priority)

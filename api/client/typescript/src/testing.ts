@@ -265,6 +265,8 @@ export class TestBroker {
 export interface MessageOptions extends ContentOptions {
   key?: string
   attempt?: number
+  /** As in the options of the handler's client. */
+  bigints?: boolean
 }
 
 let lastId = 0 // distinct ids, or an inbox would drop the messages as redeliveries
@@ -281,7 +283,7 @@ export function message(payload: unknown, options: MessageOptions & DecodeOption
   if (content instanceof Promise) {
     throw new TypeError('Give the bytes of a Blob.')
   }
-  const { key: routingKey = '', attempt = 1 } = options
+  const { key: routingKey = '', attempt = 1, bigints } = options
   const [messageId, now] = [++lastId, new Date().toISOString()]
   const wire: Schemas['Delivery'] & Pick<StreamMessage, 'offset' | 'epoch'> = {
     ...content,
@@ -298,7 +300,6 @@ export function message(payload: unknown, options: MessageOptions & DecodeOption
     publishedAt: now,
     leaseUntil: now,
   }
-  const bigints = Object.values(options.headers ?? {}).some((value) => typeof value === 'bigint')
-  const plain = received<unknown, typeof wire>(parseMessages(stringify(wire), bigints))
+  const plain = received<unknown, typeof wire>(parseMessages(stringify(wire), bigints), bigints)
   return decoding(options.decode)?.(plain) ?? plain
 }

@@ -116,8 +116,10 @@ test('the kit drains a projector of each ORM', async (t) => {
 
 test('a large payload keeps its exact text', () => {
   const payload = { text: 'ü"\\'.repeat(5000), n: 2n ** 70n }
-  const got = message(payload, { headers: { payload: 0 } })
-  assert.deepEqual([got.payload, got.headers], [payload, { payload: 0 }])
+  const headers = { payload: [2n ** 63n] }
+  const got = message(payload, { headers })
+  assert.deepEqual([got.payload, got.headers], [payload, headers])
+  assert.deepEqual(message(1, { headers, bigints: false }).headers, { payload: [2 ** 63] })
   assert.equal(new TextDecoder().decode(got.raw), `{"text":${JSON.stringify(payload.text)},"n":${payload.n}}`)
 })
 
