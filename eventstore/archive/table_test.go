@@ -74,8 +74,6 @@ func TestParquetTable(t *testing.T) {
 		for i := range group.Columns {
 			c := &group.Columns[i]
 			require.Equal(t, "ZSTD", c.MetaData.Codec.String())
-			require.Zero(t, c.ColumnIndexOffset)
-			require.Zero(t, c.OffsetIndexLength)
 			switch path := table.Schema().Columns()[i]; path[0] {
 			case "position":
 				require.Equal(t, last+1, parquet.Int64.Value(c.MetaData.Statistics.MinValue).Int64())
@@ -83,6 +81,9 @@ func TestParquetTable(t *testing.T) {
 				require.Equal(t, last, parquet.Int64.Value(c.MetaData.Statistics.MaxValue).Int64())
 			case "payload", "headers", "data":
 				require.Empty(t, c.MetaData.Statistics.MaxValue, path)
+				if path[0] != "data" { // which is null in these events
+					require.Zero(t, c.ColumnIndexOffset, "with empty bounds for %s, readers would skip pages that match", path)
+				}
 			}
 		}
 	}

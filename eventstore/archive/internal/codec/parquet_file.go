@@ -10,8 +10,6 @@ import (
 	"io"
 
 	"github.com/parquet-go/parquet-go"
-	"github.com/parquet-go/parquet-go/encoding/thrift"
-	"github.com/parquet-go/parquet-go/format"
 
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/wire"
@@ -46,13 +44,11 @@ func (parquetCodec) Write(to io.Writer) (io.WriteCloser, error) {
 	for _, blob := range []string{"payload", "headers", "data"} { // min/max statistics of these columns would be as long as the values
 		options = append(options, parquet.SkipPageBounds(blob))
 	}
-	out := &footerBufferingWriter{to: to}
-	return &parquetWriter{out: out, rowWriter: parquet.NewGenericWriter[any](out, options...)}, nil
+	return &parquetWriter{rowWriter: parquet.NewGenericWriter[any](to, options...)}, nil
 }
 
 // parquetWriter turns lines into rows.
 type parquetWriter struct {
-	out           *footerBufferingWriter
 	rowWriter     *parquet.GenericWriter[any]
 	rows          []parquet.Row
 	bufferedBytes int    // NDJSON size of the buffered rows
@@ -120,13 +116,7 @@ func (w *parquetWriter) Close() error {
 	if err := w.flushRows(); err != nil {
 		return err
 	}
-	return recoverPanic(func() error {
-		if err := w.rowWriter.Flush(); err != nil {
-			return err
-		}
-		w.out.buffering = true
-		return errors.Join(w.rowWriter.Close(), w.out.flushWithoutIndex())
-	})
+	return recoverPanic(w.rowWriter.Close)
 }
 
 func (parquetCodec) Read(file storage.File, visit func(e *wire.Event, line []byte) error) error {
@@ -188,64 +178,6 @@ func recoverPanic(do func() error) (err error) {
 		}
 	}()
 	return do()
-}
-
-// footerBufferingWriter is a pass-through writer that buffers the data instead while holding is set.
-type footerBufferingWriter struct {
-	to             io.Writer
-	forwardedBytes int64
-	buffering      bool
-	buffer         bytes.Buffer
-}
-
-func (h *footerBufferingWriter) Write(data []byte) (int, error) {
-	if h.buffering {
-		return h.buffer.Write(data)
-	}
-	n, err := h.to.Write(data)
-	h.forwardedBytes += int64(n)
-	return n, err
-}
-
-// flushWithoutIndex writes the buffered data without the page index. The library always writes that index, and marks columns without
-// min/max statistics as empty in it, which would make readers skip pages with matching rows. Row groups are small and
-// have their own statistics, so the index is not needed.
-func (h *footerBufferingWriter) flushWithoutIndex() error {
-	const tail = 8 // the footer's size, and the magic number PAR1
-	data := h.buffer.Bytes()
-	if len(data) < tail {
-		return errors.New("parquet: a file without a footer")
-	}
-	size := int64(binary.LittleEndian.Uint32(data[len(data)-tail:]))
-	begin := int64(len(data)-tail) - size // start of the footer
-	if begin < 0 {
-		return errors.New("parquet: a footer that is longer than what was written last")
-	}
-	var meta format.FileMetaData
-	protocol := &thrift.CompactProtocol{}
-	if err := thrift.Unmarshal(protocol, data[begin:begin+size], &meta); err != nil {
-		return err
-	}
-	end := begin // end of the row groups
-	for _, group := range meta.RowGroups {
-		for i := range group.Columns {
-			c := &group.Columns[i]
-			end = min(end, c.ColumnIndexOffset-h.forwardedBytes, c.OffsetIndexOffset-h.forwardedBytes)
-			c.ColumnIndexOffset, c.ColumnIndexLength = 0, 0
-			c.OffsetIndexOffset, c.OffsetIndexLength = 0, 0
-		}
-	}
-	if end < 0 {
-		return errors.New("parquet: a page index where none is expected")
-	}
-	footer, err := thrift.Marshal(protocol, &meta)
-	if err != nil {
-		return err
-	}
-	whole := append(bytes.Clone(data[:end]), footer...)
-	whole = binary.LittleEndian.AppendUint32(whole, uint32(len(footer)))
-	_, err = h.to.Write(append(whole, data[len(data)-4:]...))
-	return err
 }
 
 // openFooter reads only the footer of a Parquet file.
