@@ -462,13 +462,13 @@ type Retry = spec.Retry
 //
 //	Stream      string      `json:"stream"`
 //	Point       string      `json:"point"`
-//	From        string      // where a new point begins; default latest. An existing point does not move; one of earliest, latest
+//	From        string      // where a new point begins; default earliest. An existing point does not move; one of earliest, latest
 //	Partitions  int         // 2 to 64 partitions make a consumer group. An existing point can change to a multiple of its number, and ignores a divisor; default: the partitions that the point has, or 1 for a new point
 //	Match       *Match      // filter for all readers, with a pattern or headers as in a link; default: all messages
 //	MaxAttempts int         // reported failures after which the point gives up on a message, 1 to 1000; default 5
 //	ParkIn      string      // queue that gets a copy of such a message, while the point moves on; default: the point stops
 //	Retry       *RetryPatch // backoff between attempts; the default maxDelay of a point is 30s
-//	SingleActive bool // one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; default: a new reader ends the one before it
+//	SingleActive *bool // one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; false: a new reader ends the one before it; default: as the point has it, or false for a new point
 //	ExpectedWait Duration // how long messages may wait for this point before an alert fires; default: the stream's expectedWait
 //
 // Methods:

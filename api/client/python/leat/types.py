@@ -815,6 +815,8 @@ class Erasure(TypedDict):
     """messages that were removed from queues, copies included"""
     remains: NotRequired[Remains]
     """what the erasure could not reach, or a dry run could not count; absent until it has finished"""
+    snapshots: NotRequired[int]
+    """how many of these messages are snapshots of entities that contain others; absent until it has finished"""
 
 
 class ErasureEffect(TypedDict):
@@ -1266,6 +1268,8 @@ class KeyPage(TypedDict):
     """the value of from for the next page; absent on the last page"""
     omitted: NotRequired[list[Omission]]
     """with asOf: a note with the reason undated if version is only an upper bound, because its message is gone"""
+    partlyErased: NotRequired[bool]
+    """true if some events of the key were erased, so that its history is incomplete. A key that was erased whole begins anew. With snapshot, this covers all versions, and otherwise those of the page"""
     snapshotValid: NotRequired[bool]
     """with snapshot: true if the messages follow it; otherwise it is outdated, and they begin with the oldest"""
     version: int
@@ -1834,7 +1838,7 @@ PointSettings = TypedDict(
     {
         # how long messages may wait for this point before an alert fires; default: the stream's expectedWait
         "expectedWait": "NotRequired[str]",
-        # where a new point begins; default latest. An existing point does not move
+        # where a new point begins; default earliest. An existing point does not move
         "from": "NotRequired[Literal[\"earliest\", \"latest\"]]",
         # filter for all readers, with a pattern or headers as in a link; default: all messages
         "match": "NotRequired[Match]",
@@ -1847,7 +1851,7 @@ PointSettings = TypedDict(
         "point": "str",
         # backoff between attempts; the default maxDelay of a point is 30s
         "retry": "NotRequired[RetryPatch]",
-        # one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; default: a new reader ends the one before it
+        # one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; false: a new reader ends the one before it; default: as the point has it, or false for a new point
         "singleActive": "NotRequired[bool]",
         "stream": "str",
     },
@@ -1867,7 +1871,7 @@ PointSpec = TypedDict(
         "epoch": "NotRequired[int]",
         # how long messages may wait for this point before an alert fires; 0s: the stream's expectedWait applies. This also changes an existing point, and needs the right configure too
         "expectedWait": "NotRequired[str]",
-        # where the point begins: earliest, latest (the default), an offset, or a time (RFC 3339)
+        # where the point begins: earliest (the default), latest, an offset, or a time (RFC 3339)
         "from": "NotRequired[str]",
         # filter for all readers, with a pattern or headers as in a link. An existing point must have the same one; default: the filter that the point has, or none
         "match": "NotRequired[Match]",
@@ -1885,6 +1889,8 @@ PointStart = TypedDict(
         "epoch": "NotRequired[int]",
         # new start offset: earliest, latest, an offset, or a time (RFC 3339)
         "from": "str",
+        # only with earliest: move the partitions that retention has overtaken, and leave the others where they are
+        "keepAhead": "NotRequired[bool]",
     },
 )
 
