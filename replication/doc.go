@@ -61,7 +61,7 @@
 // offset to read, the member that reads the partition (its owner), the lease of this member, and the end of the lease.
 // The offset is a view of point events. A point without a group has one partition. So has a single-active point, which is a
 // group: its other members find no partition to take until the owner is gone. A point that was put at the earliest message
-// may float until a member joins (projections/streams/point_starts.sql).
+// may float until a member joins (eventstore/point_starts.sql).
 //
 //	commits of many callers ─▶ committer, one batch at a time ─▶ commit_points, one event per point
 //	join ─▶ join_point ─▶ membership: its leases, commit, leave
