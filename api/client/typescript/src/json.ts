@@ -16,7 +16,8 @@ export function unsendable(detail: string, field = 'payload'): LeatError {
   return new LeatError('invalid_field', detail, { field })
 }
 
-export function stringify(value: unknown): string {
+/** @param keepNumbers writes a number beyond the safe integers with an exponent, so that parse does not make a bigint of it. */
+export function stringify(value: unknown, keepNumbers = false): string {
   const patched = 'toJSON' in BigInt.prototype
   return JSON.stringify(value, function (this: Record<string, unknown>, name, member: unknown) {
     if (typeof member === 'bigint') {
@@ -31,7 +32,8 @@ export function stringify(value: unknown): string {
     if (invalid || kind) {
       throw unsendable(`JSON cannot represent ${invalid ? this[name] : `the ${kind}`} in ${JSON.stringify(name)}.`)
     }
-    return member
+    const looksBig = keepNumbers && typeof member === 'number' && Math.abs(member) > Number.MAX_SAFE_INTEGER
+    return looksBig ? JSON.rawJSON(member.toExponential()) : member
   })
 }
 

@@ -92,12 +92,12 @@ export class Folding<T, S> {
     // A snapshot of a trimmed history would hide the gap from later updates.
     if ((this.misfit || messages.length >= every) && gaps.every(({ cause }) => cause !== 'retention')) {
       try {
-        if (!survives(state, parse(stringify(state), this.client.options.bigints))) {
+        if (!survives(state, parse(stringify(state, true), this.client.options.bigints))) {
           throw new TypeError('The state is not the same after encoding it as JSON.')
         }
         const initialFields = [...pathsIn(initial)].sort()
         const payload: Stored<S> = { version, state, basis, ...(initialFields.length > 0 && { initialFields }) }
-        this.fresh = stringify({ messages: [{ routingKey: this.key, payload, expectedVersion: this.version }] })
+        this.fresh = stringify({ messages: [{ routingKey: this.key, payload, expectedVersion: this.version }] }, true)
       } catch (error) {
         this.warn(error)
       }
@@ -181,7 +181,7 @@ function pathsIn(value: unknown, path = 'state', paths = new Set<string>()): Set
 
 function isPlainJson(state: unknown): boolean {
   try {
-    return survives({ state }, parse(stringify({ state }), true))
+    return survives({ state }, parse(stringify({ state }, true)))
   } catch {
     return false
   }

@@ -129,14 +129,33 @@ test('a state that JSON would change gets no snapshot, and a filter has no gaps'
   for (const name of ['visits', 'visits.snapshots']) {
     await client.declare(name, { kind: 'stream', policy: { versioned: true } })
   }
-  const snapshots = { stream: 'visits.snapshots', every: 1, initial: { at: new Date(0) }, fold: () => ({ at: new Date(1) }) }
+  const snapshots = { stream: 'visits.snapshots', every: 1, initial: { at: 0 as unknown }, fold: () => ({ at: new Date(1) }) }
   for (const _ of [1, 2, 3]) {
-    await client.update('visits', 'ann', ({ state }) => [state.at.getTime()], { snapshots, allowTrimmed: false })
+    await client.update('visits', 'ann', ({ state }) => [Number(state.at)], { snapshots, allowTrimmed: false })
   }
   await broker.assertPublished('visits', 0, 1, 1)
   await broker.assertPublished('visits.snapshots')
   await assert.rejects(client.purgeDeadLetters('jobs', { key: undefined, reason: 'rejected' }), TypeError)
   await assert.rejects(client.purgeDeadLetters('jobs', {}), { status: 422 })
+})
+
+test('a snapshot keeps large numbers and bigints apart', async (t) => {
+  const broker = await kit(t)
+  for (const name of ['sums', 'sums.snapshots']) {
+    await broker.client.declare(name, { kind: 'stream', policy: { versioned: true } })
+  }
+  const folded = [1e18, 10n ** 18n]
+  const fold = t.mock.fn((_: unknown[], { payload }: { payload: unknown }): unknown[] => [1e18, payload])
+  const snapshots = { stream: 'sums.snapshots', every: 1, initial: [1e18] as unknown[], fold }
+  await broker.client.append('sums', 'ann', [10n ** 18n], { expectedVersion: 0 })
+  for (const _ of ['from the event', 'from the snapshot']) {
+    const decide = ({ state }: { state: unknown[] }) => {
+      assert.deepEqual(state, folded)
+      return []
+    }
+    await broker.client.update('sums', 'ann', decide, { snapshots })
+  }
+  assert.equal(fold.mock.callCount(), 1)
 })
 
 test('publishTx stores the same message as publish, or none', async (t) => {
