@@ -156,7 +156,8 @@ async def handle(message: leat.Message) -> None:
         return
     binary = isinstance(message.payload, bytes)
     raw = base64.b64encode(message.raw).decode()
-    say("end", id=message.id, key=message.key, raw=raw, binary=binary, json=binary or json.dumps(message.payload))
+    text, headers = binary or json.dumps(message.payload), json.dumps(message.headers)
+    say("end", id=message.id, key=message.key, raw=raw, binary=binary, json=text, headers=headers)
 
 
 async def cause(message: leat.Message) -> None:

@@ -594,8 +594,9 @@ def payloads_keep_their_types(s: Stage) -> None:
     publisher = s.start("publish", messages=messages)
     assert publisher.process.wait(60) == 0 and publisher.said("refused", "n") == [6]
     foreign = [b'{"a":1}\n', b'{ "id": -1234567890123456789, "price": 1.50 }', b"{not JSON"]
+    headers = tricky | {"tenant": 1234567890123456789}
     for payload in foreign:
-        s.api.publish(s.channel, payload, content_type="application/json", headers=tricky)
+        s.api.publish(s.channel, payload, content_type="application/json", headers=headers)
     worker = s.start("consume")
     raws = [base64.b64decode(raw) for raw in worker.says(9, "end", "raw")]
     seen = zip(raws, worker.said("end", "binary"), worker.said("end", "json"), strict=True)
@@ -604,6 +605,7 @@ def payloads_keep_their_types(s: Stage) -> None:
         *[{"a": 1}, {"id": -1234567890123456789, "price": 1.5}, b"{not JSON"],
     ]
     assert [raws[1], *raws[6:]] == [b"a,b\n1,2", *foreign]
+    assert [json.loads(text) for text in worker.said("end", "headers")[6:]] == [headers] * 3
 
 
 def a_batch_decides_for_each_message(s: Stage) -> None:

@@ -145,7 +145,8 @@ async function handle(message: Delivery | StreamMessage, lost?: AbortSignal): Pr
     return say('end', { id, key })
   }
   const binary = payload instanceof Uint8Array
-  say('end', { id, key, raw: Buffer.from(message.raw).toString('base64'), binary, json: binary || stringify(payload) })
+  const raw = Buffer.from(message.raw).toString('base64')
+  say('end', { id, key, raw, binary, json: binary || stringify(payload), headers: stringify(headers) })
 }
 
 async function cause(id: number): Promise<void> {
