@@ -23,8 +23,9 @@ def require_clone(state: Any, clone: Clone | None, owner: str) -> None:
     """Raises if a state cannot be copied. owner is what takes the option clone."""
     if clone is None and not isinstance(state, SCALARS):
         raise TypeError(
-            f"a state of the type {type(state).__qualname__} needs a clone function: pass clone=copy.deepcopy to {owner}. "
-            "If the state has constants that you compare by identity, pass a function that copies all but those"
+            f"a state of the type {type(state).__qualname__} needs a clone function. For plain data, pass "
+            f"clone=copy.deepcopy to {owner}. If the state has constants that compare by identity, as instances of a "
+            "plain class do, pass a function that copies all but those"
         )
     if clone is not None and not callable(clone):
         raise TypeError("clone must be a function that copies a state")
