@@ -51,9 +51,9 @@ def is_annotation(decode: Any) -> bool:
     )
 
 
-def form_of(annotation: Any, ignore_unknown: bool) -> Form:
+def form_of(annotation: Any) -> Form:
     """Raises TypeError for an annotation whose values cannot be restored."""
-    builder = _Builder("ignore" if ignore_unknown else "refuse")
+    builder = _Builder()
     try:
         form = builder.form(annotation, _Scope())
         # A union needs to know whether its tables convert their keys.
@@ -89,8 +89,7 @@ class _Scope:
 
 
 class _Builder:
-    def __init__(self, unknown: str) -> None:
-        self.unknown = unknown
+    def __init__(self) -> None:
         self.known: dict[object, Form] = {}
         """the forms so far. A recursive type finds itself here"""
         self.place = ""
@@ -194,7 +193,7 @@ class _Builder:
         every = inspect.signature(cls.__init__).parameters
         parameters = {each.name: each for each in [*every.values()][1:] if "VAR_" not in each.kind.name}
         takes_any = cls.__init__ is not object.__init__ and any(p.kind is p.VAR_KEYWORD for p in every.values())
-        self.known[key] = record = Record(name, cls, "keep" if takes_any else self.unknown)
+        self.known[key] = record = Record(name, cls, keeps_unknown=takes_any)
         record.hashable = cls.__hash__ is not None
         scopes = self.scopes(cls, forms, record)
         record.required = {each.name for each in parameters.values() if each.default is each.empty}
@@ -212,7 +211,7 @@ class _Builder:
         return record
 
     def of_typed_dict(self, key: object, name: str, cls: Any, forms: list[Form]) -> Form:
-        self.known[key] = record = Record(name, dict, "keep")
+        self.known[key] = record = Record(name, dict, keeps_unknown=True)
         record.hashable = False
         scopes = self.scopes(cls, forms, record)
         for member, hint in cls.__annotations__.items():

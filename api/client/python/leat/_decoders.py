@@ -29,25 +29,22 @@ Decoder = Callable[..., Any] | TypeAdapter | UnionType
 """a dataclass or another annotation, a pydantic model or TypeAdapter, or a function of the payload"""
 
 
-def converter(decode: Decoder, ignore_unknown: bool = True) -> Callable[[Any, bytes], Any]:
-    """Returns a function of a value and its JSON that applies a decoder. Raises TypeError if decode cannot work.
-
-    :param ignore_unknown: whether a plain dataclass ignores fields that it does not declare.
-    """
+def converter(decode: Decoder) -> Callable[[Any, bytes], Any]:
+    """Returns a function of a value and its JSON that applies a decoder. Raises TypeError if decode cannot work."""
     # pydantic gets the JSON, because a strict model takes a string for a time or a UUID only from there.
     if validate := validator_of(decode):
         return lambda _, text: validate(text.removeprefix(codecs.BOM_UTF8))
     if is_annotation(decode):
         with suppress(TypeError):  # the metadata of an Annotated may have no hash. A refusal comes again below
-            return _cached(decode, ignore_unknown)
-        return _restoring(decode, ignore_unknown)
+            return _cached(decode)
+        return _restoring(decode)
     if not callable(decode) or inspect.iscoroutinefunction(decode):
         raise TypeError("decode must be a dataclass, a pydantic model, or a plain function that takes the payload")
     return lambda value, _: decode(value)
 
 
-def _restoring(annotation: Any, ignore_unknown: bool) -> Callable[[Any, bytes], Any]:
-    form = form_of(annotation, ignore_unknown)
+def _restoring(annotation: Any) -> Callable[[Any, bytes], Any]:
+    form = form_of(annotation)
     has_decimals = any(isinstance(part, Exact) for part in reachable(form))
 
     def restore(value: Any, text: bytes) -> Any:
@@ -58,7 +55,7 @@ def _restoring(annotation: Any, ignore_unknown: bool) -> Callable[[Any, bytes], 
     return restore
 
 
-_cached: Callable[[Any, bool], Callable[[Any, bytes], Any]] = functools.lru_cache(maxsize=1024)(_restoring)
+_cached: Callable[[Any], Callable[[Any, bytes], Any]] = functools.lru_cache(maxsize=1024)(_restoring)
 
 
 def _with_digits(text: bytes) -> tuple[Any, Digits]:

@@ -242,10 +242,10 @@ class Record(Form):
 
     kinds = (dict,)
 
-    def __init__(self, name: str, make: Callable[..., Any], unknown: str) -> None:
+    def __init__(self, name: str, make: Callable[..., Any], keeps_unknown: bool) -> None:
         self.name, self.make, self.converts = name, make, make is not dict
-        self.unknown = unknown
-        """what becomes of a field that it does not declare: ignore, refuse or keep"""
+        self.keeps_unknown = keeps_unknown
+        """whether make gets the fields that it does not declare. A newer publisher may send some"""
         self.fields: dict[str, Form] = {}
         self.required: set[str] = set()
         self.sent: set[str] = set()
@@ -264,10 +264,8 @@ class Record(Form):
             for name, item in value.items():
                 if form := fields.get(name):
                     arguments[name] = item if type(item) is form.unchanged else form.convert(item, digits)
-                elif self.unknown == "keep":
+                elif self.keeps_unknown:
                     arguments[name] = item
-                elif self.unknown == "refuse":
-                    raise Misfit(f"not a field of {self.name}")
         except Exception as error:
             raise within(f".{name}", error)  # noqa: B904
         if not arguments.keys() >= self.required:
