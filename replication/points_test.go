@@ -39,7 +39,7 @@ func TestDeclarePoint(t *testing.T) {
 	}
 	_, err := l.Declare(ctx, "test", "s", "latest", 2, latest)
 	require.Equal(t, "partitions", refusal(t, domain.PointConflict, err).Field)
-	require.Contains(t, l.events(), `point.created {"next": 3, "point": "earliest", "partitions": 1}`)
+	require.Contains(t, l.events(), `point.created {"next": 3, "point": "earliest", "floatsAt": 3, "partitions": 1}`)
 	require.Len(t, l.events(), 8, "the same again is no event")
 }
 
