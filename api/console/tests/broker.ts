@@ -138,7 +138,7 @@ let portsTaken = 0
  */
 export async function freePort(): Promise<number> {
   for (;;) {
-    const port = 10_000 + (((process.pid % 250) * 20 + portsTaken++) % 5000)
+    const port = 10_100 + (((process.pid % 250) * 20 + portsTaken++) % 5000) // fetch and browsers refuse 10080
     const free = await new Promise((resolve) => {
       const server = createServer().once('error', () => resolve(false))
       server.listen(port, '127.0.0.1', () => server.close(() => resolve(true)))
