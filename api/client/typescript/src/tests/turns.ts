@@ -39,12 +39,12 @@ test('timers and signals get a turn between synchronous handlers', async (t) => 
         } else {
           events += 2
           setTimeout(noticed)
-          process.kill(process.pid, 'SIGUSR2') // the event loop polls for signals as it does for sockets
+          process.kill(process.pid, 'SIGURG') // the event loop polls for signals as it does for sockets
         }
         Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 110)
       }
-      process.on('SIGUSR2', noticed)
-      await read(leat, work, stop.signal).finally(() => process.off('SIGUSR2', noticed))
+      process.on('SIGURG', noticed) // on SIGUSR2, a process of node --test would write a diagnostic report
+      await read(leat, work, stop.signal).finally(() => process.off('SIGURG', noticed))
       assert.deepEqual(pending, [0, 0, 0])
     })
   }
