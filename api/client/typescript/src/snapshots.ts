@@ -49,7 +49,7 @@ export class Folding<T, S> {
       throw new RangeError('every must be at least 1.')
     }
     if (!isPlainJson(snapshots.initial)) {
-      throw new TypeError('The initial state of snapshots has to be plain JSON: no Date, Map, bigint or instance of a class.')
+      throw new TypeError('The initial state of snapshots has to be plain JSON: no Date, Map or instance of a class.')
     }
     this.folded = { start: snapshots.initial, events: [] }
   }
@@ -179,12 +179,12 @@ function pathsIn(value: unknown, path = 'state', paths = new Set<string>()): Set
   return paths
 }
 
-function isPlainJson(state: unknown): boolean {
-  try {
-    return survives({ state }, parse(stringify({ state }, true)))
-  } catch {
-    return false
+function isPlainJson(value: unknown): boolean {
+  if (Object(value) !== value) {
+    return typeof value !== 'symbol'
   }
+  const kind = Object.getPrototypeOf(value)?.constructor?.name
+  return ['Object', 'Array'].includes(kind) && Object.values(value as object).every(isPlainJson)
 }
 
 /** Whether a copy has the same content and classes as a value. A missing property counts as undefined. */

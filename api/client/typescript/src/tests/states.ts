@@ -57,7 +57,7 @@ test('keys do not share an initial state', async () => {
   }
   assert.deepEqual([await stored(), await stored('bob'), initial], [[50, 2, 3, 4], [1, 2, 3], { amounts: [1] }])
 
-  for (const other of [new Map(), { opened: new Date() }, new (class Account {})(), Number.NaN]) {
+  for (const other of [new Map(), { opened: new Date() }, new (class Account {})(), [String]]) {
     const snapshots = { stream: `${stream}.s`, initial: other, fold: () => other }
     await assert.rejects(
       leat.update(stream, 'eve', () => [1], { snapshots }),
@@ -101,7 +101,7 @@ test('a snapshot is ignored once the initial state has other fields', async () =
   const programs: [object, object][] = [
     [{ balance: 0, shops: { a: 0 } }, { shops: { b: 1 } }], // a fold may delete fields
     [{ balance: 0, shops: {}, frozen: false }, { frozen: true }],
-    [{ balance: 0, shops: {} }, { balance: 1 }],
+    [{ balance: 0n, shops: {} }, { balance: 2n ** 60n }],
   ]
   for (const program of programs) {
     assert.deepEqual([await folds(...program), await folds(...program)], [1, 0])
