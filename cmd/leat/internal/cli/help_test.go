@@ -25,6 +25,15 @@ func TestHelpGroupsCommands(t *testing.T) {
 	require.NotContains(t, help, "Additional Commands")
 }
 
+func TestHelpShowsSwitchesPlainly(t *testing.T) {
+	t.Parallel()
+	for _, words := range []string{"--help", "consume --help", "help consume", "channel", "completion bash --help"} {
+		help := command(t.Context(), "", strings.Fields(words)...).Out
+		require.Regexp(t, `-h, --help +help for \w+\n`, help, words)
+		require.NotContains(t, help, "[=true|false]", words)
+	}
+}
+
 func TestCompletion(t *testing.T) {
 	t.Parallel()
 	const noFiles, files = ":4\n", ":0\n"

@@ -34,6 +34,7 @@ func Run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 	c := &cli{logOutput: errs, commandLine: args}
 	cmd := rootCommand(c)
 	allowLenientFlagValues(cmd, args)
+	showSwitchesPlainly(cmd)
 	out, errs = &terminalEscaper{to: out}, &terminalEscaper{to: errs}
 	cmd.SetArgs(args)
 	cmd.SetIn(in)

@@ -54,6 +54,20 @@ func allowLenientFlagValues(cmd *cobra.Command, args []string) {
 	}
 }
 
+// showSwitchesPlainly keeps pflag from writing --help[=true|false] in the help. That concerns only the switches that cobra adds
+// when a command runs, because pflag does not recognize a translatedFlag as a switch.
+func showSwitchesPlainly(root *cobra.Command) {
+	help := root.HelpFunc()
+	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
+		cmd.Flags().VisitAll(func(flag *pflag.Flag) {
+			if flag.Value.Type() == "bool" {
+				flag.Value = &translatedFlag{flag.Value, translator(literal.Bool)}
+			}
+		})
+		help(cmd, args)
+	})
+}
+
 func translatorOf(cmd *cobra.Command, flag *pflag.Flag, args []string) func(string) (string, error) {
 	switch flag.Value.Type() {
 	case "bool":
