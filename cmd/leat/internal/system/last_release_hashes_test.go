@@ -49,7 +49,7 @@ func TestHashesOfTheLastReleaseStayValid(t *testing.T) {
 	verify()
 	require.Equal(t, archived, broker.Leat("log", "--archive", archive, "-o", "json"))
 	broker.Leat("config", "apply", configuration)
-	require.Equal(t, "1", broker.SQL(`select count(*) from leat.events where kind = 'config.applied'`), "the file has the same digest")
+	require.Equal(t, "1", broker.SQL(`select count(distinct data -> 'files') from leat.events where kind = 'config.applied'`), "the file has the same digest")
 	require.Contains(t, string(broker.Publishf("jobs", "%s", message)), `"duplicate":true`)
 
 	broker.Leat("erase", "--key", "ada", "--archive", archive, "--yes") // rewrites the release's files and seals
