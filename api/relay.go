@@ -17,7 +17,6 @@ type Relay struct {
 	Failure    string     `json:"failure,omitempty" doc:"why the relay has stopped; it retries automatically"`
 	FailedAt   *time.Time `json:"failedAt,omitempty"`
 	DeclaredAt time.Time  `json:"declaredAt"`
-	Warning    string     `json:"warning,omitempty" doc:"that the relay repeats rows which Watermill's subscribers have handled; only in the response that creates it"`
 }
 
 // RelayList lists all relays by name.

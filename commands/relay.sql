@@ -13,7 +13,7 @@ create function leat_core.declare_relay(
     key     text,
     remove  boolean,
     every   interval,
-    latest  boolean,
+    latest  boolean, -- null if the caller has not said where to begin
     actor   text,
     acked   boolean default false,
     out created boolean
@@ -42,6 +42,11 @@ begin
     relay.max_offset := 0;
     relay.parts := array[row('0', 0, null, null, 1, 9223372036854775807)::leat.relay_part];
     relay := leat_core.place_relay(relay);
+    if latest is null and leat_core.has_watermill_acks(source) then
+        raise exception 'from is missing, and a Watermill subscriber has read %. %, or --from earliest to publish its rows again (in a file or over HTTP, the field from)',
+            source, case when remove then 'Leave out --delete and pass' else 'Pass' end || ' --from acked to continue where it has stopped'
+            using errcode = 'LE003', column = 'from';
+    end if;
     relay.name := name;
     relay.moved := 0;
     if latest then
@@ -60,6 +65,19 @@ language sql stable set search_path = '' as $$
     select to_regclass(format('%I.%I', n.parts[1], regexp_replace(n.parts[2], '^watermill_', 'watermill_offsets_')))
     from parse_ident(source) n (parts)
     where starts_with(n.parts[2], 'watermill_')
+$$;
+
+-- Reports whether a Watermill subscriber has acked a row of an outbox, or may have, because its progress cannot be read.
+create function leat_core.has_watermill_acks(source text, out acked boolean)
+language plpgsql set search_path = '' as $$
+declare
+    offsets regclass := leat_core.watermill_offsets(source);
+begin
+    acked := offsets is not null;
+    if has_table_privilege(offsets, 'select') then
+        execute format('select exists (select from %s where offset_acked > 0)', offsets) into acked;
+    end if;
+end
 $$;
 
 -- Returns a range of an outbox without the rows that all of Watermill's consumer groups have acked.

@@ -50,12 +50,7 @@ func (s *server) declareRelay(c *call) error {
 	if !created {
 		return s.getRelay(c)
 	}
-	c.mayHaveCommitted = true
-	warning, err := s.Commands.RelayWarning(c.ctx(), wanted)
-	if err != nil {
-		return err
-	}
-	return s.respondWithRelay(c, http.StatusCreated, warning)
+	return s.respondWithRelay(c, http.StatusCreated)
 }
 
 var getRelayDoc = operation{
@@ -63,17 +58,15 @@ var getRelayDoc = operation{
 	responses: okResponses[api.Relay]("The relay."),
 }
 
-func (s *server) getRelay(c *call) error { return s.respondWithRelay(c, http.StatusOK, "") }
+func (s *server) getRelay(c *call) error { return s.respondWithRelay(c, http.StatusOK) }
 
-func (s *server) respondWithRelay(c *call, status int, warning string) error {
+func (s *server) respondWithRelay(c *call, status int) error {
 	c.mayHaveCommitted = true
 	relay, err := s.Queries.Relay(c.ctx(), c.nameParam())
 	if err != nil {
 		return err
 	}
-	wire := relayOf(&relay)
-	wire.Warning = warning
-	return c.respond(status, wire)
+	return c.respond(status, relayOf(&relay))
 }
 
 var deleteRelayDoc = operation{

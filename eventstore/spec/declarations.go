@@ -61,7 +61,7 @@ type RelaySpec struct {
 	Key     string   `json:"key,omitempty" maxLength:"255" doc:"name of the metadata whose value becomes the routing key; default: none"`
 	Delete  bool     `json:"delete,omitempty" doc:"whether to delete the rows that were moved; then no long transaction holds the relay back"`
 	Every   Duration `json:"every,omitempty" doc:"polling interval of the table; default 1s"`
-	From    string   `json:"from,omitempty" enum:"earliest,latest,acked" doc:"latest skips the rows that are in the table already, and acked those that every consumer group in watermill_offsets_<topic> has acked; neither goes with delete; default earliest"`
+	From    string   `json:"from,omitempty" enum:"earliest,latest,acked" doc:"latest skips the rows that are in the table already, and acked those that every consumer group in watermill_offsets_<topic> has acked; neither goes with delete; default earliest, but a new relay needs it if a group has acked a row"`
 }
 
 // MirrorSpec declares a mirror. It has either Stream or Log.

@@ -13,15 +13,16 @@ import (
 // RelaySpec declares a relay. A relay publishes each row of a table of Watermill's SQL
 // publisher to a channel, exactly once.
 type RelaySpec struct {
-	Name    string
-	Schema  string        // the table's schema; default: found on the broker's search path, else public
-	Table   string        // watermill_<topic>, unless the publisher uses another name
-	Channel string        // must exist
-	Key     string        // name of the Watermill metadata field to use as the routing key; default: none
-	Remove  bool          // delete published rows
-	Every   time.Duration // polling interval; default 1 s
-	Latest  bool          // skip rows that are in the table already
-	Acked   bool          // skip rows that Watermill's SQL subscribers have acked
+	Name     string
+	Schema   string        // the table's schema; default: found on the broker's search path, else public
+	Table    string        // watermill_<topic>, unless the publisher uses another name
+	Channel  string        // must exist
+	Key      string        // name of the Watermill metadata field to use as the routing key; default: none
+	Remove   bool          // delete published rows
+	Every    time.Duration // polling interval; default 1 s
+	Earliest bool          // begin at the first row, even if Watermill's SQL subscribers have acked it
+	Latest   bool          // skip rows that are in the table already
+	Acked    bool          // skip rows that Watermill's SQL subscribers have acked
 }
 
 // RelayEvery is the default time between two reads of a table.
@@ -41,7 +42,8 @@ select coalesce((
 ), 'public')`
 
 // DeclareRelay creates a relay, and is idempotent. If the relay exists with other settings, the error is
-// relay_conflict. It waits for transactions that write to the table, and returns busy if they take too long.
+// relay_conflict. It waits for transactions that write to the table, and returns busy if they take too long. A new
+// relay on a table whose rows Watermill's SQL subscribers have acked needs Earliest, Latest or Acked.
 func (d Declarations) DeclareRelay(ctx context.Context, actor string, spec RelaySpec) (created bool, err error) {
 	spec.Every = cmp.Or(spec.Every, RelayEvery)
 	var f check.Faults
@@ -62,31 +64,15 @@ func (d Declarations) DeclareRelay(ctx context.Context, actor string, spec Relay
 			return false, err
 		}
 	}
+	var latest *bool
+	if spec.Earliest || spec.Latest || spec.Acked {
+		latest = &spec.Latest
+	}
 	r, err := firstResult(d.applyChanges(ctx, &f, actor, changeRequest{
 		"op": "declare_relay", "name": spec.Name, "schema": spec.Schema, "table": spec.Table, "channel": spec.Channel, "key": spec.Key,
-		"remove": spec.Remove, "every": intervalOrNull(spec.Every), "latest": spec.Latest, "acked": spec.Acked,
+		"remove": spec.Remove, "every": intervalOrNull(spec.Every), "latest": latest, "acked": spec.Acked,
 	}))
 	return r.Created, err
-}
-
-const relayRepeatsSQL = `-- commands.relayRepeats
-select exists (
-    select from leat.relays r
-    where r.name = $1 and case when leat_core.watermill_offsets(r.source) is not null then
-        r.moved > 0 or exists (select from leat_core.relay_rows(r, 1, false)) end)`
-
-// RelayWarning returns a warning if a relay that has just been created may publish rows that Watermill's SQL subscribers
-// have already handled, and otherwise "".
-func (d Declarations) RelayWarning(ctx context.Context, spec RelaySpec) (warning string, err error) {
-	var repeats bool
-	if !spec.Latest && !spec.Acked {
-		err = stmt.QueryRow(ctx, d.db, relayRepeatsSQL, []any{spec.Name}, &repeats)
-	}
-	if repeats {
-		warning = "This table has a Watermill subscriber, and the relay also publishes the rows that it has already handled. " +
-			"To continue after them, replace the relay by one with --from acked (in a file, from: acked)."
-	}
-	return warning, err
 }
 
 // DeleteRelay deletes a relay and its position. The table and the channel stay as they are.

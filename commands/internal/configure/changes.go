@@ -269,9 +269,6 @@ func (c *planExecutor) applyRelay(ctx context.Context, action string, change *sp
 	if err == nil {
 		_, err = c.DeclareRelay(ctx, c.actor, s)
 	}
-	if err == nil {
-		change.Warning, err = c.RelayWarning(ctx, s)
-	}
 	return err
 }
 

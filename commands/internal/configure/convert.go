@@ -78,7 +78,7 @@ func RelaySpec(name string, s spec.RelaySpec) (catalog.RelaySpec, error) {
 	}
 	return catalog.RelaySpec{
 		Name: name, Schema: s.Schema, Table: relayTable(s), Channel: s.Channel, Key: s.Key, Remove: s.Delete,
-		Every: time.Duration(s.Every), Latest: s.From == "latest", Acked: s.From == "acked",
+		Every: time.Duration(s.Every), Earliest: s.From == "earliest", Latest: s.From == "latest", Acked: s.From == "acked",
 	}, nil
 }
 

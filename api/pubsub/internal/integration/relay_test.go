@@ -83,9 +83,8 @@ func TestRelayOnAnExistingOutbox(t *testing.T) {
 	_, err = pool.Exec(t.Context(), `insert into "watermill_offsets_Shop.orders" values ('a faster group', 3, pg_current_xact_id())`)
 	require.NoError(t, err)
 
-	relay, err := leat.DeclareRelay(t.Context(), "shop", spec)
+	_, err = leat.DeclareRelay(t.Context(), "shop", spec)
 	require.NoError(t, err)
-	require.Empty(t, relay.Warning)
 	require.NoError(t, pub.Publish(spec.Topic, message.NewMessage("4", []byte("4"))))
 	for _, want := range []string{"2", "3", "4"} {
 		got := next(t, messages)
@@ -94,8 +93,13 @@ func TestRelayOnAnExistingOutbox(t *testing.T) {
 	}
 
 	spec.From = ""
-	relay, err = leat.DeclareRelay(t.Context(), "again", spec)
+	_, err = leat.DeclareRelay(t.Context(), "shop", spec)
+	require.NoError(t, err, "an existing relay needs no start")
+	_, err = leat.DeclareRelay(t.Context(), "again", spec)
+	require.ErrorContains(t, err, "--from acked")
+	require.ErrorContains(t, err, "--from earliest")
+	spec.From = "earliest"
+	_, err = leat.DeclareRelay(t.Context(), "again", spec)
 	require.NoError(t, err)
-	require.Contains(t, relay.Warning, "--from acked")
 	require.Equal(t, "1", next(t, messages).UUID)
 }

@@ -32,13 +32,13 @@ func relayDeclareCommand(c *cli) *cobra.Command {
 	flags.StringVar(&spec.Key, "key", "", "name of the metadata whose value becomes the routing key")
 	flags.BoolVar(&spec.Delete, "delete", false, "delete the rows that were moved; then no long transaction holds the relay back")
 	flags.DurationVar((*time.Duration)(&spec.Every), "every", 0, "polling interval of the table (default 1s)")
-	flags.StringVar(&spec.From, "from", "earliest", "earliest; latest, which skips the rows that are in the table already; or acked, which skips those that Watermill's SQL subscribers have acked")
+	flags.StringVar(&spec.From, "from", "", "earliest; latest, which skips the rows that are in the table already; or acked, which skips those that Watermill's SQL subscribers have acked "+
+		"(default: earliest, but required if they have acked any)")
 	cmd.RunE = c.withBroker(func(c *call) error {
 		if (spec.Topic == "") == (spec.Table == "") || spec.Channel == "" {
 			return usageErrorf(cmd, "give --topic or --table, and --to")
 		}
 		relay, err := c.broker.DeclareRelay(c.ctx(), c.args[0], spec)
-		c.warn(relay.Relay, relay.Warning)
 		return c.printRelay(relay, err)
 	})
 	return cmd
