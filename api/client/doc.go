@@ -61,7 +61,7 @@
 // whether this is safe. These retry:
 //
 //   - Publish and PublishBatch, after queue_full and rate_exceeded, if the context has a deadline that leaves time.
-//   - A Publisher, within RetryFor, if the server has not stored the message or it has a dedupId.
+//   - A Publisher, within RetryFor, and PublishValue, for a minute. A generated dedup ID makes that safe.
 //   - Append and Update, for a minute after a lost response.
 //   - A read, once, if its connection breaks before the response begins.
 //   - Subscribe, Consume and CopyEvents, which reconnect.

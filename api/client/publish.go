@@ -18,8 +18,8 @@ import (
 
 // Publish stores one message. A Publisher is faster if many goroutines publish.
 //
-// Unlike a Publisher, it does not retry during an outage. After an error the message may be stored, so repeat the call only
-// with a DedupID.
+// Unlike a Publisher and PublishValue, it adds no dedup ID, and does not retry during an outage. After an error the message may
+// be stored, so repeat the call only with a DedupID.
 func (c *Client) Publish(ctx context.Context, channel string, message api.Message) (api.Published, error) {
 	result, err := c.PublishBatch(ctx, channel, Batch{Messages: []api.Message{message}})
 	if err != nil {

@@ -3,6 +3,7 @@ package client
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
@@ -31,8 +32,11 @@ type PublisherConfig struct {
 	// PendingBytes limits the memory of unconfirmed messages. Publish blocks until there is room. Default: 64 MiB.
 	PendingBytes int
 	// RetryFor is how long the publisher retries a failed message, if retrying is safe. A negative value disables
-	// retries. Default: 1 min.
+	// retries. Keep it below the channel's dedupWindow, after which a retry may store a message again. Default: 1 min.
 	RetryFor time.Duration
+	// NoDedupIDs stops the publisher from giving a dedup ID to each message that has none. That saves the server CPU time,
+	// but a lost response then is an *UnansweredError. Default: false.
+	NoDedupIDs bool
 }
 
 func (c PublisherConfig) withDefaults() PublisherConfig {
@@ -44,7 +48,15 @@ func (c PublisherConfig) withDefaults() PublisherConfig {
 	if c.RetryFor == 0 {
 		c.RetryFor = d.RetryFor
 	}
+	c.NoDedupIDs = c.NoDedupIDs || c.RetryFor < 0 // only a retry needs them
 	return c
+}
+
+// identify gives a message without a dedup ID a new one.
+func (c PublisherConfig) identify(m *api.Message) {
+	if m.DedupID == "" && !c.NoDedupIDs {
+		m.DedupID = rand.Text()
+	}
 }
 
 // positiveOr returns value, or fallback if value is not positive.
@@ -59,7 +71,7 @@ func positiveOr[T int | time.Duration](value, fallback T) T {
 var ErrClosed = errors.New("the publisher is closed")
 
 // UnansweredError reports that the client sent a message, but does not know whether the
-// server stored it. A caller can safely publish the message again if it has a dedupId.
+// server stored it. A caller can safely publish the message again if it has set its DedupID.
 type UnansweredError struct {
 	Err error // why there is no response
 }
@@ -142,9 +154,10 @@ func NewPublisher(c *Client, channel string, config PublisherConfig) *Publisher 
 }
 
 // Publish stores one message, and returns when the server has stored it. An *api.Problem means that the server rejected
-// it. Publish retries temporary errors for up to RetryFor. After a lost response, it retries only if the message has a
-// dedupId, and otherwise returns an *UnansweredError. A response counts as lost once its request has made no progress
-// for 45 s.
+// it. Publish retries temporary errors for up to RetryFor. A message without a DedupID gets one, so Publish also retries
+// after a lost response. If the earlier attempt has stored the message, the result is that one's, marked as Duplicate. A
+// response counts as lost once its request has made no progress for 45 s. If the outcome stays unknown, the error is an
+// *UnansweredError.
 //
 // If the context ends before the message was sent, the publisher does not send it. If the context ends later, the error
 // is an *UnansweredError. Either way, the caller may reuse the message's slices once Publish has returned.
@@ -174,6 +187,7 @@ func (p *Publisher) submit(ctx context.Context, m api.Message, ordered bool) (*p
 	}
 	handled.Cause(ctx, &m, p.client.Causes(ctx))
 	p.client.AddTrace(ctx, &m)
+	p.config.identify(&m)
 	mine := &pendingPublish{ordered: ordered, done: make(chan struct{}), retryDeadline: time.Now().Add(p.config.RetryFor)}
 	mine.reservedBytes = min(int64(sizeOf(&m)+messageOverheadBytes), int64(p.config.PendingBytes))
 	if err := p.pendingBytesLimit.Acquire(ctx, mine.reservedBytes); err != nil {

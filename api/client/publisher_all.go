@@ -4,23 +4,22 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"leat/api"
 	"leat/eventstore/supervise"
 )
 
-// PublishAll stores all messages or none, in this order, with a request of their own. Like
-// Publish, it repeats the request after a lost response only if each message has a dedupId.
+// PublishAll stores all messages or none, in this order, with a request of their own. It gives them dedup IDs and retries
+// as Publish does. With NoDedupIDs, it repeats the request after a lost response only if each message has its own.
 func (p *Publisher) PublishAll(ctx context.Context, messages []api.Message) ([]api.Published, error) {
 	weight := int64(0)
-	deduplicated := true
 	for i := range messages {
 		if err := validateMessage(&messages[i]); err != nil {
 			return nil, fmt.Errorf("message %d: %w", i, err)
 		}
 		weight += int64(sizeOf(&messages[i]) + messageOverheadBytes)
-		deduplicated = deduplicated && messages[i].DedupID != ""
 	}
 	weight = min(weight, int64(p.config.PendingBytes))
 	if err := p.pendingBytesLimit.Acquire(ctx, weight); err != nil {
@@ -33,7 +32,7 @@ func (p *Publisher) PublishAll(ctx context.Context, messages []api.Message) ([]a
 	defer p.requestsDone.Done()
 	ctx, cancel := p.withCancelOnStop(ctx)
 	defer cancel()
-	return p.publishAllWithRetries(ctx, messages, deduplicated)
+	return p.client.publishUntilKnown(ctx, p.channel, messages, p.config)
 }
 
 // beginRequest registers an in-flight request. It returns false after Close.
@@ -46,12 +45,25 @@ func (p *Publisher) beginRequest() bool {
 	return !p.closed
 }
 
-func (p *Publisher) publishAllWithRetries(ctx context.Context, messages []api.Message, deduplicated bool) ([]api.Published, error) {
-	until := time.Now().Add(p.config.RetryFor)
+// publishUntilKnown publishes messages in one request, which it repeats by the rules of a Publisher.
+func (c *Client) publishUntilKnown(ctx context.Context, channel string, messages []api.Message, config PublisherConfig) ([]api.Published, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, fmt.Errorf("publish: nothing was sent: %w", err)
+	}
+	messages = slices.Clone(messages)
+	deduplicated := true
+	for i := range messages {
+		config.identify(&messages[i])
+		deduplicated = deduplicated && messages[i].DedupID != ""
+	}
+	until := time.Now().Add(config.RetryFor)
 	unsure := false
 	var wait backoff
 	for {
-		result, err := p.client.publishBatch(ctx, p.channel, Batch{Messages: messages}, nil, callUnlessStalled)
+		result, err := c.publishBatch(ctx, channel, Batch{Messages: messages}, nil, callUnlessStalled)
+		if err == nil && len(result.Messages) != len(messages) {
+			return nil, &UnansweredError{fmt.Errorf("publish %d messages: %d results", len(messages), len(result.Messages))}
+		}
 		if err == nil {
 			return result.Messages, nil
 		}

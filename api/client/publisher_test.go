@@ -5,8 +5,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -149,7 +151,7 @@ func TestPublisherBounds(t *testing.T) {
 }
 
 // The publisher repeats a message if it was certainly not stored. If it may have been
-// stored, the publisher repeats it only with a dedupId.
+// stored, the publisher repeats it only with a dedupId, which it generates by default.
 func TestPublisherRetries(t *testing.T) {
 	t.Parallel()
 	cut := func(w http.ResponseWriter) bool {
@@ -164,8 +166,8 @@ func TestPublisherRetries(t *testing.T) {
 	uncertain.Uncertain = true
 	for name, test := range map[string]struct {
 		fail     func(w http.ResponseWriter) bool
-		dedup    string
-		requests int64 // 2 means that the publisher tried again
+		dedup    string // "": NoDedupIDs; "new": a generated one
+		requests int64  // 2 means that the publisher tried again
 	}{
 		"busy":                         {func(w http.ResponseWriter) bool { return refuse(w, busy) }, "", 2},
 		"too many":                     {func(w http.ResponseWriter) bool { return refuse(w, &api.Problem{Status: 429}) }, "", 2},
@@ -174,6 +176,7 @@ func TestPublisherRetries(t *testing.T) {
 		"uncertain, with dedupId":      {func(w http.ResponseWriter) bool { return refuse(w, uncertain) }, "d", 2},
 		"cut":                          {cut, "", 1},
 		"cut, with dedupId":            {cut, "d", 2},
+		"cut, by default":              {cut, "new", 2},
 		"bad gateway":                  {func(w http.ResponseWriter) bool { http.Error(w, "", http.StatusBadGateway); return true }, "", 1},
 		"bad gateway, with dedupId":    {func(w http.ResponseWriter) bool { http.Error(w, "", http.StatusBadGateway); return true }, "d", 2},
 		"failure, even with dedupId":   {func(w http.ResponseWriter) bool { return refuse(w, api.NewProblem(domain.Internal, "")) }, "d", 1},
@@ -185,8 +188,8 @@ func TestPublisherRetries(t *testing.T) {
 			server := newPublishServer(t, func(w http.ResponseWriter, request int64, _ api.PublishRequest) bool {
 				return request == 1 && test.fail(w)
 			})
-			p := publisher(t, server.URL, client.PublisherConfig{})
-			_, err := p.Publish(t.Context(), api.Message{Payload: []byte("1"), DedupID: test.dedup})
+			p := publisher(t, server.URL, client.PublisherConfig{NoDedupIDs: test.dedup == ""})
+			_, err := p.Publish(t.Context(), api.Message{Payload: []byte("1"), DedupID: strings.TrimPrefix(test.dedup, "new")})
 			require.Equal(t, test.requests, server.requests.Load())
 			if test.requests == 2 {
 				require.NoError(t, err)
@@ -204,6 +207,36 @@ func TestPublisherRetries(t *testing.T) {
 		_, unconfirmed := errors.AsType[*client.UnansweredError](err)
 		require.False(t, unconfirmed, "it never left")
 	})
+}
+
+// Each way to publish repeats a request with the same dedup IDs, of which no two are equal, and leaves its arguments alone.
+func TestGeneratedDedupIDs(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	sent := make(chan string, 20)
+	server := newPublishServer(t, func(w http.ResponseWriter, request int64, body api.PublishRequest) bool {
+		for _, m := range body.Messages {
+			sent <- m.DedupID
+		}
+		if request%2 == 1 {
+			http.Error(w, "", http.StatusBadGateway)
+		}
+		return request%2 == 1
+	})
+	p := publisher(t, server.URL, client.PublisherConfig{})
+	messages := []api.Message{message(1), {Payload: []byte("2"), DedupID: "own"}, message(3)}
+	require.NoError(t, errorOf(p.Publish(ctx, messages[0])))
+	require.NoError(t, errorOf(p.PublishAll(ctx, messages)))
+	require.NoError(t, errorOf(connect(t, server.URL).PublishValue(ctx, "q", "", 1)))
+	require.Empty(t, messages[0].DedupID)
+	require.Error(t, errorOf(connect(t, server.URL).Publish(ctx, "q", messages[0])))
+	close(sent)
+	attempts := map[string]int{}
+	for id := range sent {
+		attempts[id]++
+	}
+	require.Equal(t, [2]int{2, 1}, [2]int{attempts["own"], attempts[""]})
+	require.ElementsMatch(t, []int{2, 2, 2, 2, 2, 1}, slices.Collect(maps.Values(attempts)))
 }
 
 // When a caller's context ends, the error from Publish tells it whether its message may have been stored.
@@ -264,7 +297,7 @@ func TestPublishAll(t *testing.T) {
 	server = newPublishServer(t, func(w http.ResponseWriter, _ int64, _ api.PublishRequest) bool {
 		return !lost.Swap(true) && refuse(w, uncertain)
 	})
-	p = publisher(t, server.URL, client.PublisherConfig{})
+	p = publisher(t, server.URL, client.PublisherConfig{NoDedupIDs: true})
 	_, err = p.PublishAll(ctx, messages)
 	var unconfirmed *client.UnansweredError
 	require.ErrorAs(t, err, &unconfirmed)

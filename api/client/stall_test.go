@@ -153,7 +153,7 @@ func TestPublisherLeavesAVanishedBroker(t *testing.T) {
 	t.Parallel()
 	overPipes(t, withCallersTransport, respondSoon, func(t *testing.T, network *pipeNetwork, c *client.Client) {
 		ctx := t.Context()
-		p := client.NewPublisher(c, "q", client.PublisherConfig{})
+		p := client.NewPublisher(c, "q", client.PublisherConfig{NoDedupIDs: true})
 		defer p.Close(ctx)
 		repeatable := api.Message{Payload: []byte("1"), DedupID: "d"}
 		stall := func(publish func() error) error {
@@ -170,6 +170,7 @@ func TestPublisherLeavesAVanishedBroker(t *testing.T) {
 		}
 		require.NoError(t, stall(func() error { return errorOf(p.Publish(ctx, repeatable)) }))
 		require.NoError(t, stall(func() error { return errorOf(p.PublishAll(ctx, []api.Message{repeatable})) }))
+		require.NoError(t, stall(func() error { return errorOf(c.PublishValue(ctx, "q", "", 1)) }))
 		require.NoError(t, stall(func() error { return errorOf(c.Append(ctx, "s", "ann", 0, message(1))) }))
 
 		var unanswered *client.UnansweredError

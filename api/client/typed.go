@@ -18,14 +18,22 @@ func NewMessage(routingKey string, value any) (api.Message, error) {
 	return message, nil
 }
 
-// PublishValue publishes a value, such as a struct, with a routing key, which may be empty. It is short for [NewMessage]
-// and [Client.Publish].
+// PublishValue publishes a value, such as a struct, with a routing key, which may be empty. Like [Publisher.Publish], it
+// gives the message a dedup ID, and retries temporary errors and lost responses for up to a minute, or until the context
+// ends. Only after an *UnansweredError is the outcome unknown. For a single request, use [NewMessage] and [Client.Publish].
 func (c *Client) PublishValue(ctx context.Context, channel, routingKey string, value any) (api.Published, error) {
 	message, err := NewMessage(routingKey, value)
 	if err != nil {
 		return api.Published{}, err
 	}
-	return c.Publish(ctx, channel, message)
+	if err := validateMessage(&message); err != nil {
+		return api.Published{}, err
+	}
+	published, err := c.publishUntilKnown(ctx, channel, []api.Message{message}, PublisherConfig{}.withDefaults())
+	if err != nil {
+		return api.Published{}, err
+	}
+	return published[0], nil
 }
 
 // Typed adapts a handler that takes the decoded payload as its last argument. Its message is an api.Delivery for

@@ -61,7 +61,7 @@
 // # Failure handling
 //
 // After a lost connection, the client connects again, and messages without an ack come again.
-// Publish repeats a request for RetryFor if the server has certainly stored nothing. After a
+// Publish repeats a request for RetryFor, with dedup IDs that store its messages once. After a
 // *client.UnansweredError, the messages may be stored or not, and another Publish may store
 // them twice. DefaultMarshaler.Deduplicate prevents this by using the UUID as dedupId
 // (TestDeduplicate). If a subscription cannot continue, for example because its queue was

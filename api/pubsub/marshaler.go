@@ -36,8 +36,8 @@ type DefaultMarshaler struct {
 	// ContentType is the content type of all payloads. Default: application/json for JSON,
 	// and application/octet-stream for other payloads.
 	ContentType string
-	// Deduplicate uses the UUID as dedupId. Then a publish without a response can be
-	// repeated safely. Within the channel's dedupWindow, a topic accepts each UUID only
+	// Deduplicate uses the UUID as dedupId. Then the application can safely repeat a Publish
+	// that has failed. Within the channel's dedupWindow, a topic accepts each UUID only
 	// once, unless PoisonQueue or the requeuer has changed the metadata. Default: false.
 	Deduplicate bool
 }

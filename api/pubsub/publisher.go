@@ -72,7 +72,8 @@ func NewPublisher(leat *client.Client, config PublisherConfig, logger watermill.
 
 // Publish stores the messages atomically and in order, and returns once they are stored. Only a call with more than
 // 10,000 messages or 8 MiB needs several requests, and may then store only some of them. An *api.Problem means that the
-// broker rejected a request. After a *client.UnansweredError, the outcome is unknown.
+// broker rejected a request. Messages get dedup IDs, so a request whose response is lost is repeated, and stores them once.
+// After a *client.UnansweredError, the outcome is unknown.
 //
 // Canceling the first message's context cancels the call. The exception is a context derived from a received message:
 // its cancellation is ignored, because an ack or the Timeout middleware cancels it before the handler's results are

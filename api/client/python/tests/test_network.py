@@ -77,6 +77,15 @@ def a_lost_failure_report_counts_once(s: Stage) -> None:
     assert reader.process.wait(60) != 0 and len(reader.said("begin", "id")) == 3
 
 
+def a_publish_outlasts_a_lost_response(s: Stage) -> None:
+    s.declare(mode="fifo")
+    network, requests = s.network(), count()
+    network.loses_response = lambda request: b"/messages" in request and next(requests) % 2 == 0
+    messages = [{"kind": "integer", "value": str(n), "key": "k"} for n in range(3)]
+    assert sorted(s.start("publish", messages=messages, url=network.url).says(3, "stored", "n")) == [0, 1, 2]
+    assert [message["payload"] for message in s.call("GET", "queues/{name}/messages")["messages"]] == [0, 1, 2]
+
+
 def a_conflict_is_certain_after_lost_responses(s: Stage) -> None:
     s.declare("stream", versioned=True)
     network, requests = s.network(), count()
@@ -131,6 +140,7 @@ SCENARIOS = [
     cuts_keep_the_order_of_a_group,
     nothing_begins_after_its_lease_on_a_silent_link,
     a_lost_failure_report_counts_once,
+    a_publish_outlasts_a_lost_response,
     a_conflict_is_certain_after_lost_responses,
     a_handover_outlasts_the_new_member,
     pytest.param(a_dead_connection_is_replaced, marks=pytest.mark.skipif(not FAULTS, reason="clients wait for 45 s")),
