@@ -181,7 +181,7 @@ func (k *consumer) runHandler(ctx context.Context, batch []*heldMessage) error {
 	}
 	err := errGoexit
 	defer func() { k.queueBatchSettlements(batch, err, mine.Err() != nil) }()
-	err = recoverPanic(func() error { return k.handle(handled.With(handling, deliveries, deliveryIdentity), deliveries) })
+	err = recoverPanic(func() error { return k.handle(handled.With(handling, deliveries, handled.Delivery), deliveries) })
 	// The results in a BatchError may be as broken as the error itself.
 	if each := slices.Clone(verdictOf(err).perMessage); len(each) > 0 {
 		for i := range each {

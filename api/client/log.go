@@ -112,10 +112,6 @@ func setMessageLogIDs(reply any, log domain.LogID) {
 	}
 }
 
-func deliveryIdentity(d *api.Delivery) handled.Message {
-	return handled.Message{Log: d.Log, ID: d.MessageID, Origin: d.OriginMessageID, Headers: d.Headers}
-}
-
-func messageIdentity(m *Message) handled.Message {
-	return handled.Message{Log: m.Log, ID: m.MessageID, Origin: m.OriginMessageID, Headers: m.Headers}
+func (s *subscription) identify(m *Message) handled.Message {
+	return handled.Message{Log: m.Log, ID: m.MessageID, Origin: m.OriginMessageID, Headers: m.Headers, Channel: s.stream, Stream: true}
 }

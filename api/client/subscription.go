@@ -379,7 +379,7 @@ func (s *subscription) runHandler(ctx context.Context, number int, batch []Messa
 			stop(err)
 		}
 	}()
-	err = s.callHandler(handled.With(ctx, batch, messageIdentity), s.handle, batch)
+	err = s.callHandler(handled.With(ctx, batch, s.identify), s.handle, batch)
 }
 
 const snoozeWarning = "snoozes and releases are only for queues: in a stream, they count as failures. " +

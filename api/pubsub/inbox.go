@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -25,8 +24,8 @@ type InboxConfig struct {
 	// name.
 	Consumer string
 	// ID returns the id by which a message is deduplicated, up to 1,000 bytes. Default: the UUID or, if there is none,
-	// Leat's id of the originally published message together with the channel. So a message that is republished to the
-	// same channel counts as already processed. A copy that was recalled with --again is processed once more, with any ID.
+	// the key that Leat's other inboxes use: each channel's copy of a message is processed once, and so is each failure in
+	// an error queue. A copy that was recalled with --again is processed once more, with any ID.
 	ID func(msg *message.Message) (string, error)
 }
 
@@ -59,16 +58,15 @@ func (b *Inbox) entryOf(msg *message.Message) (entry apptx.Entry, err error) {
 		}
 	}
 	received, ok := FromContext(msg.Context())
-	entry = apptx.Entry{Keys: []string{id}, Message: handled.Message{
-		ID: received.MessageID, Origin: received.OriginMessageID, Headers: received.Headers,
-	}}
+	entry = apptx.Entry{Keys: []string{id}}
+	// A handler's context has only its own message, after those that it has named as causes.
+	if messages := handled.In(msg.Context()); ok && len(messages) > 0 {
+		entry.Message = messages[len(messages)-1]
+	}
 	own := received.MessageID.String()
 	switch {
 	case ok && b.idFunc == nil && (id == "" || id == own && !bytes.Contains(received.Headers, []byte(`"`+UUIDHeader+`"`))):
-		// Check the delivered copy's id as well as the original's, because older releases recorded only the former.
-		entry.Kind = apptx.MessageID
-		entry.Log = received.Log
-		entry.Keys = slices.Compact([]string{originScopedID(msg.Context(), received), own})
+		entry = apptx.MessageEntry(apptx.MessageID, entry.Message)
 	case ok && b.idFunc != nil && (id == own || id == received.OriginMessageID.String()):
 		entry.Log = received.Log // without a kind, because a business key may equal the id by chance
 	case ok && b.idFunc == nil:
@@ -77,21 +75,6 @@ func (b *Inbox) entryOf(msg *message.Message) (entry apptx.Entry, err error) {
 		return entry, errors.New("enter inbox: the message has neither a UUID nor an id of Leat")
 	}
 	return entry, nil
-}
-
-// copyQueueContextKey is the context key for the queue of a message that was first published to another channel.
-type copyQueueContextKey struct{}
-
-// originScopedID returns the id that a message shares with the copies of its origin in the same channel.
-func originScopedID(ctx context.Context, received Received) string {
-	origin := received.OriginMessageID.String()
-	if received.Position != nil {
-		return origin + "@" + received.Topic
-	}
-	if queue, ok := ctx.Value(copyQueueContextKey{}).(string); ok {
-		return origin + "@" + queue
-	}
-	return origin
 }
 
 // Create creates the table if it does not exist.

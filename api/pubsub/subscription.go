@@ -83,9 +83,6 @@ func (s *subscription) consume(ctx context.Context) error {
 		OnConsuming: func(api.ConsumingFrame) { s.markConnected() }, OnLost: s.logDisconnect,
 		Logger: slog.New(clientLog{s.logger}),
 	}, func(ctx context.Context, d api.Delivery) error {
-		if d.PublishedTo != "" {
-			ctx = context.WithValue(ctx, copyQueueContextKey{}, queue)
-		}
 		ctx, result := withHandlerResult(ctx)
 		acked, err := s.deliver(ctx, Received{
 			Topic: s.topic, RoutingKey: d.RoutingKey, Content: d.Content, MessageID: d.MessageID, CausedBy: d.CausedBy,

@@ -7,7 +7,7 @@ package inbox
 import (
 	"cmp"
 	"context"
-	"slices"
+	"fmt"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -46,34 +46,44 @@ func (b *Inbox) Create(ctx context.Context, db DB) error { return b.store.Create
 // this call committed the effect. An error other than client.ErrStop rolls the transaction back. The effect must not
 // end the transaction.
 //
-// The id is a business key or the message's OriginMessageID. With the latter, a republished message counts as already
-// processed, unless it was recalled with --again. Copies in different channels have the same origin, so give each
-// channel its own consumer name.
+// The id is a business key, or the message's OriginMessageID, which stands for the message's key: see OnceDelivery.
 //
-// Pass the handler's context: Once finds the message there, and with it the log to which its id belongs. After a poll,
-// or for a business key that is a number, use OnceDelivery.
+// Pass the handler's context, in which Once finds the message. Use OnceDelivery after a poll, for a business key that is
+// a number, and in a batch of an error queue, where Once fails if an origin has several messages.
 func (b *Inbox) Once(ctx context.Context, db DB, id string, effect func(pgx.Tx) error) (first bool, err error) {
-	return applyOnce(ctx, b.store, apptx.Pgx(db), entryForID(ctx, id), effect)
+	return applyByID(ctx, b.store, apptx.Pgx(db), id, effect)
 }
 
 // OnceDelivery is Once for a given message of a queue. A key other than "" is a business key that is recorded instead of
 // the message's id, so that a recall still repeats the effect.
 //
-// Without a key, it records the message's OriginMessageID, which all copies of a fan-out share. So give each queue its own
-// consumer name. With one name for two queues, the copy that arrives second is skipped.
+// Without a key, each queue's copy of a message is processed once, and so is each failure in an error queue. A message that
+// comes back to its queue counts as processed. So does a republished one, unless it was recalled with --again.
 func (b *Inbox) OnceDelivery(ctx context.Context, db DB, d api.Delivery, key string, effect func(pgx.Tx) error) (first bool, err error) {
 	return applyOnce(ctx, b.store, apptx.Pgx(db), entryForDelivery(d, key), effect)
 }
 
 func entryForDelivery(d api.Delivery, key string) apptx.Entry {
-	message := handled.Message{ID: d.MessageID, Origin: d.OriginMessageID, Headers: d.Headers}
-	entry := apptx.Entry{Kind: apptx.BusinessKey, Keys: []string{key}, Message: message}
 	if key == "" {
-		entry.Kind = apptx.MessageID
-		entry.Log = d.Log
-		entry.Keys[0] = d.OriginMessageID.String()
+		return apptx.MessageEntry(apptx.MessageID, handled.Delivery(&d)).WithOrigin()
 	}
-	return entry
+	return apptx.Entry{Kind: apptx.BusinessKey, Keys: []string{key}, Message: handled.Delivery(&d)}
+}
+
+func applyByID[T any](ctx context.Context, store *apptx.Inbox, db apptx.DB, id string, effect func(T) error) (bool, error) {
+	entry, err := entryForID(ctx, id)
+	if err != nil {
+		return false, err
+	}
+	return applyOnce(ctx, store, db, entry, effect)
+}
+
+func enterByID(ctx context.Context, store *apptx.Inbox, query apptx.Query, id string) (bool, error) {
+	entry, err := entryForID(ctx, id)
+	if err != nil {
+		return false, err
+	}
+	return store.Enter(ctx, query, entry)
 }
 
 // applyOnce commits an effect that returns client.ErrStop too, because its message is acked.
@@ -91,23 +101,28 @@ func applyOnce[T any](ctx context.Context, store *apptx.Inbox, db apptx.DB, entr
 
 // entryForID returns the entry for an id, which may be that of a message of the running handler. It has no kind, because a
 // business key may equal that id by chance, and must still match its duplicates.
-func entryForID(ctx context.Context, id string) apptx.Entry {
+func entryForID(ctx context.Context, id string) (apptx.Entry, error) {
 	entry := apptx.Entry{Keys: []string{id}}
+	found := false
 	// A batch may have a message and its recalled copy. The copy is the later one, and must not be skipped.
-	for _, m := range slices.Backward(handled.In(ctx)) {
-		if m.Origin.String() == id || m.ID.String() == id {
-			entry.Log = m.Log
-			entry.Message = m
-			break
+	for _, m := range handled.In(ctx) {
+		if m.Channel != "" && m.Origin.String() == id {
+			next := apptx.MessageEntry("", m).WithOrigin()
+			if found && next.Keys[0] != entry.Keys[0] {
+				return entry, fmt.Errorf("enter inbox: the batch has several failures of message %s: pass each to OnceDelivery", id)
+			}
+			entry, found = next, true
+		} else if !found && m.ID.String() == id {
+			entry.Log, entry.Message = m.Log, m
 		}
 	}
-	return entry
+	return entry, nil
 }
 
 // Enter records an id in the caller's transaction, and reports whether this is the first time. If another
 // transaction is recording the same id, Enter waits for its end.
 func (b *Inbox) Enter(ctx context.Context, tx pgx.Tx, id string) (first bool, err error) {
-	return b.store.Enter(ctx, apptx.PgxQuery(tx), entryForID(ctx, id))
+	return enterByID(ctx, b.store, apptx.PgxQuery(tx), id)
 }
 
 // Prune forgets the ids that are older than age, and returns their number. Age must be longer than the longest

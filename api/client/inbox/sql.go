@@ -36,7 +36,7 @@ func (b *SQL[T]) Create(ctx context.Context) error { return b.store.Create(ctx, 
 
 // Once runs the effect in a new transaction and commits it, unless the id was processed before. See Inbox.Once.
 func (b *SQL[T]) Once(ctx context.Context, id string, effect func(T) error) (first bool, err error) {
-	return applyOnce(ctx, b.store, b.db, entryForID(ctx, id), effect)
+	return applyByID(ctx, b.store, b.db, id, effect)
 }
 
 // OnceDelivery is Once for a given message of a queue. See Inbox.OnceDelivery.
@@ -51,7 +51,7 @@ func (b *SQL[T]) Enter(ctx context.Context, tx pgtx.Tx, id string) (first bool, 
 	if err != nil {
 		return false, fmt.Errorf("enter inbox: %w", err)
 	}
-	return b.store.Enter(ctx, query, entryForID(ctx, id))
+	return enterByID(ctx, b.store, query, id)
 }
 
 // Prune forgets the ids that are older than age, and returns their number. See Inbox.Prune.

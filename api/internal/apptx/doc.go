@@ -16,16 +16,30 @@
 //
 // # Inbox rows
 //
-//	consumer    message            meaning
-//	NAME        17, 17@orders      a processed message, by its own ID and by that of its origin in a channel
-//	NAME        LOG:17             the same, in any log but the first
-//	NAME        a business key     a processed message with that key
-//	NAME        17#MARK            a recalled copy, with the value of its header leat-recall
-//	leat:NAME   adopted, log:LOG   the first log that the consumer has read
-//	leat:NAME   id:17, key:17      whether the row 17 stands for a message, a business key, or both
+//	consumer    message              meaning
+//	NAME        17                   a processed message, by its own ID, or by that of its origin in the queue that it was published to
+//	NAME        17@billing           a processed copy or stream message, by its origin and its channel
+//	NAME        17@errors/DIGEST     a processed failure, by its origin, its channel and the deaths that have brought it there
+//	NAME        LOG:17               any of these, in any log but the first
+//	NAME        a business key       a processed message with that key
+//	NAME        17#MARK              a recalled copy, with the value of its header leat-recall
+//	leat:NAME   adopted, log:LOG     the first log that the consumer has read
+//	leat:NAME   id:17, key:17        whether the row 17 stands for a message, a business key, or both
+//	leat:NAME   origin:17, copy:17   whether the row 17 was written for the original in its queue, for another message, or both
 //
 // The primary key lets only one log claim the row adopted. Both rows of the first log are dated 9999, so that pruning never
 // removes them. A row 17 with neither id:17 nor key:17 stands for both, and pruning keeps it as long as it keeps either.
+//
+// key.go, _inbox_key.py and inbox_key.ts derive a message's key. The digest of a failure covers the point that has parked it,
+// and those elements of leat-deaths that are older than its first death in this channel. So it stays the same when the message
+// comes back. It is the first 8 bytes of the SHA-256 of their sorted lines.
+//
+// Up to release 1.14.0, several messages had one row: 17@errors stood for all failures of an origin, and in package inbox, 17
+// stood for all its copies. Each client still writes the shared rows of its predecessor, so that this repeats nothing during a
+// rolling deployment, and adds the note copy: or origin:. A shared row without such a note is the predecessor's, and counts for
+// all messages that it may stand for. The exception is 17@errors for a failure that has not come back, because the row with
+// its own ID tells more. A retry loop that leads back to the origin's exchange makes a message come back to all its subscribers.
+// A parked message shares the row 17@STREAM in the same way, with the message in its stream.
 //
 // In a serializable transaction, an inbox never reads its table. A read would take a predicate lock on a page into which all
 // handlers insert, and so make them fail each other. An insert takes none, so the inbox finds out whether a row exists by

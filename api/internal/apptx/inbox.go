@@ -12,26 +12,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/api/internal/handled"
-	"leat/eventstore/domain"
 )
-
-// The kinds of Entry. An entry without a kind may be either, as those of release 1.4.0.
-const (
-	MessageID   = "id"
-	BusinessKey = "key"
-)
-
-// Entry is what an inbox records for a message.
-type Entry struct {
-	Kind string
-	// Keys are one or two, which both have to be new. The message shares the first with its copies.
-	Keys []string
-	// Log is the log to which the keys belong if they are message IDs, or else "".
-	Log domain.LogID
-	// Message is zero for a business key that is independent of a message.
-	Message handled.Message
-}
 
 // Inbox is the rows of one consumer in an inbox's table.
 type Inbox struct {
@@ -107,18 +88,11 @@ func (b *Inbox) record(ctx context.Context, q Query, e Entry) (first bool, txID 
 	if err := b.checkReadable(ctx, q); err != nil {
 		return false, 0, err
 	}
-	in := insertion{inbox: b, query: q, kind: e.Kind}
-	copy(in.keys[:], e.Keys)
-	mark := api.RecallOf(e.Message.Headers)
-	if mark != "" {
-		in.keys = [2]string{e.Keys[0] + "#" + mark, e.Keys[0]}
-	}
-	if err := in.run(ctx, e.Log); err != nil {
+	in := insertion{inbox: b, query: q, kind: e.Kind, rows: e.rows()}
+	if first, err = in.run(ctx, e.Log); err != nil {
 		return false, 0, err
 	}
-	single := in.keys[1] == ""
-	first = in.added[0] && (in.added[1] || single || mark != "")
-	if !first && mark == "" && e.Message.ID != e.Message.Origin && (in.added[1] || single) {
+	if m := e.Message; !first && m.ID != m.Origin && api.RecallOf(m.Headers) == "" && (len(e.Keys) == 1 || in.rows[1].isNew) {
 		slog.WarnContext(ctx, "the inbox skipped a copy of a processed message; to process it, republish it with --again",
 			"consumer", b.consumer, "message", e.Message.ID)
 	}

@@ -3,6 +3,7 @@ package apptx
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -10,54 +11,67 @@ import (
 	"leat/eventstore/domain"
 )
 
-// insertion writes the rows of one entry. doc.go describes them.
+// role says which messages write a row. doc.go describes the notes that tell them apart.
+type role int
+
+const (
+	exclusiveRow role = iota // only this message
+	originRow                // this original, and its copies as a sharedRow
+	copyRow                  // this copy, and the failures in its queue as a sharedRow
+	sharedRow                // several messages
+)
+
+// row is one of the rows of an entry.
+type row struct {
+	text    string
+	role    role
+	decides bool // the entry is new only if this row is
+	isNew   bool
+}
+
+// insertion writes the rows of one entry.
 type insertion struct {
 	inbox *Inbox
 	query Query
 	kind  string
-	keys  [2]string // the second may be ""
+	rows  []row
 
-	prefix       *string // what precedes the keys, or nil while that is unknown
-	added        [2]bool // which keys are new
+	prefix       *string // what precedes the rows, or nil while that is unknown
 	serializable bool
 	txID         int64
 }
 
-// run takes one statement for a new entry, unless it has a log and the transaction is serializable.
-func (in *insertion) run(ctx context.Context, log domain.LogID) error {
-	readable := in.inbox.hasSelectPrivilege.Load()
-	if log == "" || !readable {
-		if err := in.insertKeys(ctx, givenPrefix, ""); err != nil {
-			return err
-		}
-	} else if err := in.insertMessageIDs(ctx, string(log)); err != nil {
-		return err
+// run reports whether the entry is new. It takes one statement for a new entry, unless that has a log and the transaction
+// is serializable.
+func (in *insertion) run(ctx context.Context, log domain.LogID) (first bool, err error) {
+	if log == "" || !in.inbox.hasSelectPrivilege.Load() {
+		err = in.insertRows(ctx, false, "")
+	} else {
+		err = in.insertInLog(ctx, string(log))
 	}
-	for n, key := range in.keys {
-		if !in.added[n] && in.tag(key) != "" && *in.prefix == "" && readable {
-			var err error
-			if in.added[n], err = in.shareNumber(ctx, key); err != nil {
-				return err
-			}
+	for n := 0; err == nil && n < len(in.rows); n++ {
+		r := &in.rows[n]
+		if !r.isNew && r.decides && r.role != exclusiveRow {
+			r.isNew, err = in.belongsToAnother(ctx, r)
+		}
+		if err == nil && !r.isNew {
+			r.isNew, err = in.shareNumber(ctx, r)
+		}
+		if !r.isNew && r.decides {
+			return false, err
 		}
 	}
-	return nil
+	return err == nil, err
 }
 
-// tag returns the bookkeeping row that says whether a number is a message ID or a business key, or "" for another key.
-func (in *insertion) tag(key string) string {
-	if in.kind == "" || key == "" || strings.Trim(key, "0123456789") != "" {
-		return ""
-	}
-	return in.kind + ":" + key
+// isTagged reports whether a row needs a note that says whether it is a message ID or a business key.
+func (in *insertion) isTagged(r *row) bool {
+	return in.kind != "" && strings.Trim(r.text, "0123456789") == ""
 }
 
-// insertMessageIDs puts the log before the keys, unless it is the first log that the consumer has met.
-func (in *insertion) insertMessageIDs(ctx context.Context, log string) error {
-	lookUpPrefix := `case when current_setting('transaction_isolation') <> 'serializable' then (
-		select case count(*) when 2 then '' when 1 then $3::text || ':' end from ` + in.inbox.table + `
-		where consumer = $2::text and message in ('adopted', 'log:' || $3::text)) end`
-	if err := in.insertKeys(ctx, lookUpPrefix, log); err != nil || in.prefix != nil {
+// insertInLog puts the log before the rows, unless it is the first log that the consumer has met.
+func (in *insertion) insertInLog(ctx context.Context, log string) error {
+	if err := in.insertRows(ctx, true, log); err != nil || in.prefix != nil {
 		return err
 	}
 	adopted, err := in.hasNote(ctx, "log:"+log)
@@ -65,52 +79,111 @@ func (in *insertion) insertMessageIDs(ctx context.Context, log string) error {
 		return err
 	}
 	if adopted {
-		return in.insertKeys(ctx, givenPrefix, "")
+		return in.insertRows(ctx, false, "")
 	}
-	return in.insertKeys(ctx, givenPrefix, log+":")
+	return in.insertRows(ctx, false, log+":")
 }
 
-// givenPrefix reads nothing, so it works without the privilege SELECT.
-const givenPrefix = `$3::text`
+const serializableSQL = `current_setting('transaction_isolation') = 'serializable'`
 
-// insertKeys inserts the keys and their tags. prefixSQL computes their prefix from the argument. If it gives null, the
-// argument is a log, and the statement only tries to adopt that.
-func (in *insertion) insertKeys(ctx context.Context, prefixSQL, argument string) error {
+// insertRows inserts the rows and their notes. With lookUp, the argument is their log, and if the prefix of that remains
+// unknown, the statement only tries to adopt the log. Otherwise the argument is the prefix, and the statement reads nothing.
+func (in *insertion) insertRows(ctx context.Context, lookUp bool, argument string) error {
 	b := in.inbox
+	prefix := `$3::text`
+	if lookUp {
+		prefix = `case when not ` + serializableSQL + ` then (
+			select case count(*) when 2 then '' when 1 then $3::text || ':' end from ` + b.table + `
+			where consumer = $2::text and message in ('adopted', 'log:' || $3::text)) end`
+	}
+	var inserts, results string
+	args := []any{b.consumer, b.bookkeepingConsumer, argument}
+	targets := []any{&in.prefix, &in.serializable, &in.txID}
+	for n := range in.rows {
+		insert, isNew := in.rowSQL(n, lookUp)
+		inserts += insert
+		results += ", " + isNew
+		args = append(args, in.rows[n].text)
+		targets = append(targets, &in.rows[n].isNew)
+	}
 	return in.query.Row(ctx, `-- inbox.enter
-		with place as (select `+prefixSQL+` as prefix),
+		with place as (select `+prefix+` as prefix),
 		claim as (insert into `+b.table+` (consumer, message, at) select $2::text, 'adopted', '9999-01-01' from place
 			where prefix is null on conflict do nothing returning 1),
 		home as (insert into `+b.table+` (consumer, message, at) select $2::text, 'log:' || $3::text, '9999-01-01' from claim
-			on conflict do nothing),
-		a as (insert into `+b.table+` (consumer, message) select $1::text, prefix || $4::text from place
-			where prefix is not null on conflict do nothing returning 1),
-		b as (insert into `+b.table+` (consumer, message) select $1::text, prefix || $5::text from place
-			where prefix is not null and $5::text <> '' on conflict do nothing returning 1),
-		tags as (insert into `+b.table+` (consumer, message) select $2::text, tag
-			from place, (select $6::text from a union all select $7::text from b) added (tag)
-			where prefix = '' and tag <> '' on conflict do nothing)
-		select prefix, exists (select from a), exists (select from b), current_setting('transaction_isolation') = 'serializable', txid_current()
-		from place`,
-		b.consumer, b.bookkeepingConsumer, argument, in.keys[0], in.keys[1], in.tag(in.keys[0]), in.tag(in.keys[1]),
-	).Scan(&in.prefix, &in.added[0], &in.added[1], &in.serializable, &in.txID)
+			on conflict do nothing)`+inserts+`
+		select prefix, `+serializableSQL+`, txid_current()`+results+` from place`, args...).Scan(targets...)
+}
+
+// rowSQL returns the CTEs that insert a row with its notes, and the condition under which it is new.
+func (in *insertion) rowSQL(n int, lookUp bool) (inserts, isNew string) {
+	r, table := &in.rows[n], in.inbox.table
+	text := fmt.Sprintf("prefix || $%d::text", n+4)
+	insert := func(name, values, condition string) (inserted string) {
+		inserts += fmt.Sprintf(`,
+		%s%d as (insert into %s (consumer, message) select %s from place
+			where prefix is not null and (%s) on conflict do nothing returning 1)`, name, n, table, values, condition)
+		return fmt.Sprintf("exists (select from %s%d)", name, n)
+	}
+	added := insert("row", "$1::text, "+text, "true")
+	if in.isTagged(r) {
+		insert("tag", "$2::text, '"+in.kind+":' || "+text, "prefix = '' and "+added)
+	}
+	isNew = added
+	if lookUp && (r.role == originRow || r.role == sharedRow) {
+		isNew += ` or case when ` + serializableSQL + ` then false else exists (select from ` + table + `
+			where consumer = $2::text and message in ('origin:' || ` + text + `, 'copy:' || ` + text + `)) end`
+	}
+	if r.role == originRow {
+		isNew = added + " or " + insert("note", "$2::text, 'origin:' || "+text, isNew)
+	} else if r.role == sharedRow {
+		insert("note", "$2::text, 'copy:' || "+text, added)
+	}
+	return inserts, isNew
+}
+
+// belongsToAnother reports whether a row that exists was written for another message. The insertion has not seen its note if
+// it could not read, or had to wait for that message's commit.
+func (in *insertion) belongsToAnother(ctx context.Context, r *row) (bool, error) {
+	text := *in.prefix + r.text
+	ofCopy, err := in.hasNote(ctx, "copy:"+text)
+	switch {
+	case err != nil:
+		return false, err
+	case ofCopy && r.role != sharedRow:
+		return in.addNote(ctx, "origin:"+text)
+	case ofCopy || r.role != sharedRow:
+		return ofCopy, nil
+	default:
+		return in.hasNote(ctx, "origin:"+text)
+	}
 }
 
 // shareNumber reports whether a number that has a row is new all the same, because that row stands for the other kind.
-func (in *insertion) shareNumber(ctx context.Context, key string) (bool, error) {
+func (in *insertion) shareNumber(ctx context.Context, r *row) (bool, error) {
+	if !in.isTagged(r) || *in.prefix != "" || !in.inbox.hasSelectPrivilege.Load() {
+		return false, nil
+	}
 	other := MessageID
 	if in.kind == MessageID {
 		other = BusinessKey
 	}
-	if found, err := in.hasNote(ctx, other+":"+key); err != nil || !found {
+	if found, err := in.hasNote(ctx, other+":"+r.text); err != nil || !found {
 		return false, err
 	}
-	return in.addNote(ctx, in.tag(key))
+	added, err := in.addNote(ctx, in.kind+":"+r.text)
+	if added && r.role == originRow {
+		_, err = in.addNote(ctx, "origin:"+r.text)
+	} else if added && r.role == sharedRow {
+		_, err = in.addNote(ctx, "copy:"+r.text)
+	}
+	return added, err
 }
 
-// hasNote reports whether a bookkeeping row exists. In a serializable transaction it does so without a read.
+// hasNote reports whether a bookkeeping row exists. In a serializable transaction, or without the privilege,
+// it does so without a read.
 func (in *insertion) hasNote(ctx context.Context, note string) (bool, error) {
-	if !in.serializable {
+	if !in.serializable && in.inbox.hasSelectPrivilege.Load() {
 		return hasRow(in.query.Row(ctx, `-- inbox.hasNote
 			select 1 from `+in.inbox.table+` where consumer = $1 and message = $2`, in.inbox.bookkeepingConsumer, note))
 	}

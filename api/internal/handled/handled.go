@@ -15,9 +15,17 @@ import (
 
 // Message identifies a message that a handler has received.
 type Message struct {
-	Log        domain.LogID
-	ID, Origin domain.MessageID
-	Headers    json.RawMessage
+	Log         domain.LogID
+	ID, Origin  domain.MessageID
+	Headers     json.RawMessage
+	Channel     string
+	Stream      bool   // the channel is a stream
+	PublishedTo string // of a copy in a queue: the channel of its origin, if that is another
+}
+
+// Delivery identifies a message of a queue.
+func Delivery(d *api.Delivery) Message {
+	return Message{Log: d.Log, ID: d.MessageID, Origin: d.OriginMessageID, Headers: d.Headers, Channel: d.Channel, PublishedTo: d.PublishedTo}
 }
 
 // Stops reports whether a handler's error asks for a stop, with no failure joined to it. Package client, which has the

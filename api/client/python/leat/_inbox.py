@@ -6,12 +6,13 @@ The Go and TypeScript clients use the same table. api/internal/apptx/doc.go expl
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from functools import partial
+from functools import cache, partial
 from typing import Any
 from uuid import UUID
 
 from leat._adapter import to_its_end
 from leat._drivers import adapt
+from leat._inbox_key import Role, Row, rows_of
 from leat._message import Message
 from leat._reader import log
 from leat._transaction import Table, Transaction, state_of
@@ -23,29 +24,18 @@ MISSING = """select 1 where to_regclass(
     case when strpos(%(table)s, '"."') = 0 then quote_ident(current_schema()) || '.' else '' end || %(table)s) is null"""
 """a table of this name in a later schema of the search path is another inbox"""
 READABLE = "select 1 where has_table_privilege(%(table)s::text, 'select')"
+IS_SERIALIZABLE = "current_setting('transaction_isolation') = 'serializable'"
+FIND_PREFIX = """case when not SERIALIZABLE then (
+    select case count(*) when 2 then '' when 1 then %(log)s::text || ':' end from {0}
+    where consumer = %(notes)s::text and message in ('adopted', 'log:' || %(log)s::text)) end"""
 ENTER = """with place as (select PREFIX as prefix, %(consumer)s::text as consumer, %(notes)s::text as notes),
     claim as (insert into {0} (consumer, message, at) select notes, 'adopted', '9999-01-01' from place
         where prefix is null on conflict do nothing returning 1),
     home as (insert into {0} (consumer, message, at) select notes, 'log:' || %(log)s::text, '9999-01-01'
-        from place, claim on conflict do nothing),
-    a as (insert into {0} (consumer, message) select consumer, prefix || %(a)s::text from place
-        where prefix is not null on conflict do nothing returning 1),
-    b as (insert into {0} (consumer, message) select consumer, prefix || %(b)s::text from place
-        where prefix is not null and %(b)s::text <> '' on conflict do nothing returning 1),
-    tags as (insert into {0} (consumer, message) select notes, tag
-        from place, (select %(tag_a)s::text from a union all select %(tag_b)s::text from b) added (tag)
-        where prefix = '' and tag <> '' on conflict do nothing)
-    select prefix, exists (select from a) as a, exists (select from b) as b,
-        current_setting('transaction_isolation') = 'serializable' as serializable, txid_current()::text as id
-    from place"""
-"""records one or two entries. If the prefix of their log is unknown, it tries to make that the first log instead"""
-ENTER_WITH_PREFIX = ENTER.replace("PREFIX", "%(prefix)s::text")
-ENTER_IN_LOG = ENTER.replace(
-    "PREFIX",
-    """case when current_setting('transaction_isolation') <> 'serializable' then (
-        select case count(*) when 2 then '' when 1 then %(log)s::text || ':' end from {0}
-        where consumer = %(notes)s::text and message in ('adopted', 'log:' || %(log)s::text)) end""",
-)
+        from place, claim on conflict do nothing), INSERTS
+    select prefix, SERIALIZABLE as serializable, txid_current()::text as id, RESULTS from place"""
+OF_ANOTHER = """case when SERIALIZABLE then false else exists (select from {0} note
+    where note.consumer = notes and note.message in ('origin:' || TEXT, 'copy:' || TEXT)) end"""
 HAS_NOTE = "select 1 from {0} where consumer = %(notes)s and message = %(note)s"
 ADD_NOTE = """with note as (insert into {0} (consumer, message) values (%(notes)s, %(note)s)
     on conflict do nothing returning 1) select 1 from note"""
@@ -61,15 +51,38 @@ SERIALIZATION_FAILURE = "40001"
 UNDEFINED_TABLE = "42P01"
 
 
-def ids_of(message: Message) -> list[str]:
-    """Returns the id that a message shares with the copies of its origin in the same channel, and its own."""
-    fields = message.fields or {}
-    shared = fields.get("originMessageId") or message.id
-    if message.stream or "publishedTo" in fields:
-        shared = f"{shared}@{message.stream or fields['channel']}"
-    elif "receipt" not in fields:
-        shared = message.id  # not a delivery, so its origin may be in any channel
-    return list(dict.fromkeys([str(shared), str(message.id)]))
+@cache
+def insertion(shapes: tuple[tuple[Role, str], ...], look_up: bool) -> str:
+    """Returns the statement that inserts rows of these roles and tags, with their notes, and tells which are new.
+
+    With look_up, it finds the prefix of their log. If that remains unknown, it only tries to make that log the first.
+    """
+    inserts, results = [], []
+
+    def insert(name: str, values: str, condition: str) -> str:
+        inserts.append(f"""{name} as (insert into {{0}} (consumer, message) select {values} from place
+            where prefix is not null and ({condition}) on conflict do nothing returning 1)""")
+        return f"exists (select from {name})"
+
+    for n, (role, tag) in enumerate(shapes):
+        text = f"prefix || %(row{n})s::text"
+        is_new = added = insert(f"row{n}", f"consumer, {text}", "true")
+        if tag:
+            insert(f"tag{n}", f"notes, '{tag}:' || {text}", f"prefix = '' and {added}")
+        if look_up and role in ("origin", "shared"):
+            is_new += " or " + OF_ANOTHER.replace("TEXT", text)
+        if role == "origin":
+            is_new = f"{added} or " + insert(f"note{n}", f"notes, 'origin:' || {text}", is_new)
+        elif role == "shared":
+            insert(f"note{n}", f"notes, 'copy:' || {text}", added)
+        results.append(f"{is_new} as new{n}")
+    statement = ENTER.replace("PREFIX", FIND_PREFIX if look_up else "%(prefix)s::text")
+    statement = statement.replace("INSERTS", ",\n".join(inserts)).replace("RESULTS", ", ".join(results))
+    return statement.replace("SERIALIZABLE", IS_SERIALIZABLE)
+
+
+def is_number(text: str) -> bool:
+    return text.isascii() and text.isdigit()
 
 
 class Statements:
@@ -142,40 +155,49 @@ class Statements:
                 log.warning(
                     "inbox %s: without SELECT on %s, it cannot tell logs apart", self._consumer, self._table.name
                 )
-        kind, entries, log_id = "key", [str(key)], ""
-        if message and key is None:
-            kind, entries, log_id = "id", ids_of(message), getattr(message, "log", "") if self._readable else ""
-        mark = getattr(message, "headers", {}).get("leat-recall")
-        if mark and isinstance(mark, str):
-            new, id = await self._add(tx, log_id, kind, [f"{entries[0]}#{mark}", entries[0]])
-            return new[0], id
-        new, id = await self._add(tx, log_id, kind, entries)
-        origin = message and (message.fields or {}).get("originMessageId")
-        if message and not new[0] and (new[-1] or (key and origin not in (None, message.id))):
+        kind = "id" if key is None else "key"
+        log_id = getattr(message, "log", "") if key is None and self._readable else ""
+        rows = rows_of(message, None if key is None else str(key))
+        shapes = tuple((row.role, kind if is_number(row.text) else "") for row in rows)
+        enter = partial(self._query, tx, log=log_id, **{f"row{n}": row.text for n, row in enumerate(rows)})
+        [[prefix, serializable, id, *added]] = await enter(insertion(shapes, bool(log_id)), prefix="")
+        has = partial(self._has, tx, may_read=bool(self._readable) and not serializable)
+        if prefix is None:
+            prefix = "" if await has(f"log:{log_id}") else f"{log_id}:"
+            [[_, _, _, *added]] = await enter(insertion(shapes, False), prefix=prefix)
+        for row, is_new in zip(rows, added, strict=True):
+            if not (is_new or await self._belongs_to_another(tx, has, prefix, kind, row)) and row.decides:
+                break
+        else:
+            return True, int(id)
+        is_copy = message and (message.fields or {}).get("originMessageId") not in (None, message.id)
+        if message and is_copy and rows[0].decides and (len(rows) == 1 or added[1]):
             text = "inbox %s: skipped message %d, a copy of a processed one; to process it, republish it with --again"
             log.warning(text, self._consumer, message.id)
-        return all(new), id
+        return False, int(id)
 
-    async def _add(self, tx: Transaction, log_id: str, kind: str, entries: list[str]) -> tuple[list[bool], int]:
-        """Returns whether each of one or two entries is new, and the ID of the transaction.
+    async def _belongs_to_another(
+        self, tx: Transaction, has: Callable[[str], Awaitable[bool]], prefix: str, kind: str, row: Row
+    ) -> bool:
+        """Returns whether a row that exists stands only for other messages, or for the other kind of number."""
 
-        The ids of the consumer's first log have no prefix. A tag says whether such a number is an id or a business key.
-        """
-        a, b = [*entries, ""][:2]
-        tags = [f"{kind}:{entry}" if entry.isascii() and entry.isdigit() else "" for entry in (a, b)]
-        enter = partial(self._query, tx, log=log_id, a=a, b=b, tag_a=tags[0], tag_b=tags[1])
-        [[prefix, *new, serializable, id]] = await enter(ENTER_IN_LOG if log_id else ENTER_WITH_PREFIX, prefix="")
-        if prefix is None:
-            prefix = "" if await self._has(tx, f"log:{log_id}", serializable) else f"{log_id}:"
-            [[_, *new, _, _]] = await enter(ENTER_WITH_PREFIX, prefix=prefix)
-        for n, entry in enumerate(entries):
-            if not new[n] and tags[n] and not prefix and self._readable:
-                shared = await self._has(tx, f"{'key' if kind == 'id' else 'id'}:{entry}", serializable)
-                new[n] = shared and bool(await self._query(tx, ADD_NOTE, note=tags[n]))
-        return new[: len(entries)], int(id)
+        async def add(note: str) -> bool:
+            return bool(await self._query(tx, ADD_NOTE, note=f"{note}:{prefix}{row.text}"))
 
-    async def _has(self, tx: Transaction, note: str, serializable: bool) -> bool:
-        if not serializable:
+        if row.decides and row.role == "shared":
+            if await has(f"copy:{prefix}{row.text}") or await has(f"origin:{prefix}{row.text}"):
+                return True
+        elif row.decides and row.role != "exclusive" and await has(f"copy:{prefix}{row.text}"):
+            return await add("origin")
+        if prefix or not is_number(row.text) or not self._readable:
+            return False
+        is_new = await has(f"{'key' if kind == 'id' else 'id'}:{row.text}") and await add(kind)
+        if is_new and row.role != "exclusive":
+            await add("copy" if row.role == "shared" else "origin")
+        return is_new
+
+    async def _has(self, tx: Transaction, note: str, may_read: bool) -> bool:
+        if may_read:
             return bool(await self._query(tx, HAS_NOTE, note=note))
         # A read would take a predicate lock on a page into which all handlers insert. An insert takes none.
         await tx.rows("savepoint leat_probe")
@@ -204,7 +226,8 @@ class Inbox(Statements):
 
         An exception rolls back, so the effect runs again at the next attempt. The effect must not end the transaction.
 
-        :param message: or a business key. A message that is republished to the same channel counts as processed,
+        :param message: or a business key. Each channel's copy of a message is processed once, and so is each failure in
+            an error queue. A message that comes back to its queue counts as processed. So does a republished one,
             unless it was recalled with --again.
         :param effect: gets the session or connection, or a cursor if that is of psycopg. With Django it can use both.
         :param key: a business key to record instead of the message's id, so that a recall still repeats the effect.

@@ -15,6 +15,8 @@ from typing import Any
 import pytest
 from conftest import LEAT, Broker
 from test_contract import CLIENTS, DRIVERS, QUICK, Stage, eventually, together
+from test_inbox_keys import drain, fan_out, queue, reject
+from test_projections import ReadModel
 
 RELEASED = LEAT.with_name("clients") / "released"
 PYTHON = RELEASED / "source/api/client/python"
@@ -125,3 +127,26 @@ def test_released_clients(
 @each_scenario
 def test_released_broker(scenario: Callable[[Stage], None], released_broker: Broker, name: str, tmp_path: Path) -> None:
     together(scenario, [Stage(client, released_broker, name, tmp_path) for client in CLIENTS])
+
+
+def test_an_inbox_is_shared_with_the_release(
+    broker: Broker, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """In a rolling deployment, each version gets a message whose effect the other has committed."""
+
+    def scenario(s: Stage) -> None:
+        model, errors = ReadModel(s), queue(s, "errors", maxDeliveries=1)
+        billing = queue(s, "billing", deadLetterTo=errors.channel, deadLetterKeep=False)
+        orders, versions = fan_out(s, billing), [s.client, "released-" + s.client]
+        for effects, (first, second) in enumerate([versions, versions[::-1]], 1):
+            orders.publish("apply")
+            reject(billing)
+            errors.client = first
+            assert drain(errors, model) == effects
+            assert errors.call("POST", "queues/{name}/dead-letters/recover", {"all": True})["recovered"] == 1
+            errors.client = second
+            assert drain(errors, model) == effects
+
+    for client, command in RELEASED_DRIVERS.items():
+        monkeypatch.setitem(DRIVERS, "released-" + client, command)
+    together(scenario, [Stage(client, broker, name, tmp_path) for client in CLIENTS])

@@ -3,15 +3,12 @@
 import { type BuiltIn, type Database, type Orm, type Row, type Sql, sqlOf, type TransactionOf } from './adapter.js'
 import { adapt } from './adapters/index.js'
 import { guard } from './adapters/node-postgres.js'
+import { type InboxRow, type Message, markOf, rowsOf } from './inbox_key.js'
 import { watchedSql } from './long_waits.js'
 import { createTable, disconnected, expect, expectName, quoted, stateOf, transact } from './transaction.js'
-import type { Schemas } from './types.js'
 
-type Message = Partial<Omit<Schemas['Delivery'], 'headers'>> & {
-  stream?: string
-  log?: string
-  headers?: Record<string, unknown>
-}
+/** Whether a number is the id of a message or a business key. */
+type Kind = 'id' | 'key'
 
 const columns = `consumer text not null, message text not null, at timestamptz not null default clock_timestamp(),
   primary key (consumer, message)`
@@ -20,6 +17,7 @@ const missing = `select 1 where to_regclass(
   case when strpos($1, '"."') = 0 then quote_ident(current_schema()) || '.' else '' end || $1) is null`
 
 const serializable = `current_setting('transaction_isolation') = 'serializable'`
+const isNumber = (text: string) => /^\d+$/.test(text)
 const serializationFailure = '40001'
 const undefinedTable = '42P01'
 
@@ -30,15 +28,6 @@ function open(database: unknown): BuiltIn {
     guard(adapter.single)
   }
   return adapter
-}
-
-/** Returns the id that a message shares with the copies of its origin in the same channel. */
-function sharedId(message: Message): string {
-  const { messageId, originMessageId = messageId, stream, channel, publishedTo, receipt } = message
-  if (stream || publishedTo) {
-    return `${originMessageId}@${stream ?? channel}`
-  }
-  return String(receipt ? originMessageId : messageId) // unless it is a delivery, its origin may be in any channel
 }
 
 /**
@@ -74,8 +63,8 @@ export class Inbox {
    * exception rolls back, so the effect runs again at the next attempt. The effect must not end the transaction. A Client that
    * cannot roll back is closed.
    *
-   * @param message or a business key. A message that is republished to the same channel counts as processed, unless it was
-   * recalled with --again.
+   * @param message or a business key. Each channel's copy of a message is processed once, and so is each failure in an error
+   * queue. A message that comes back to its queue counts as processed. So does a republished one, unless it was recalled with --again.
    * @param options key is a business key to record instead of the message's id, so that a recall still repeats the effect.
    */
   once(
@@ -165,42 +154,54 @@ export class Inbox {
       }
       this.readable = readable
     }
-    const { messageId, originMessageId = messageId } = message
-    const shared = key ?? sharedId(message)
-    const mark = message.headers?.['leat-recall']
-    const recalled = mark && typeof mark === 'string'
-    const entries = recalled ? [`${shared}#${mark}`, shared] : [...new Set([shared, key ?? String(messageId)])]
-    const { added, id } = await this.add(sql, key ? 'key' : 'id', entries, key || !this.readable ? undefined : message.log)
-    const [first = false, own = first] = added
-    if (recalled) {
-      return { first, id }
+    const kind = key ? 'key' : 'id'
+    const log = key || !this.readable ? undefined : message.log
+    const rows = await rowsOf(message, key)
+    const insert = async (lookUp: boolean, logOrPrefix: string) => {
+      const values = [this.consumer, this.notes, logOrPrefix, ...rows.map(({ text }) => text)]
+      return (await sql(insertion(this.table, rows, kind, lookUp), values))[0] as Row
     }
-    if (!first && (own || (key && originMessageId !== messageId))) {
-      const skipped = `skipped message ${messageId}, a copy of a processed one`
-      console.warn(`leat: inbox ${this.consumer}: ${skipped}; to process it, republish it with --again`)
+    let result = await insert(Boolean(log), log || '')
+    const has = (note: string) => this.has(sql, note, Boolean(this.readable) && result.serializable !== 'true')
+    if (result.prefix === null) {
+      result = await insert(false, (await has(`log:${log}`)) ? '' : `${log}:`)
     }
-    return { first: first && own, id }
+    for (const [n, row] of rows.entries()) {
+      if (
+        result[`new${n}`] === 'true' ||
+        (await this.belongsToAnother(sql, has, String(result.prefix), kind, row)) ||
+        !row.decides
+      ) {
+        continue
+      }
+      const { messageId, originMessageId = messageId } = message
+      if (originMessageId !== messageId && !markOf(message) && (rows.length === 1 || result.new1 === 'true')) {
+        const skipped = `skipped message ${messageId}, a copy of a processed one`
+        console.warn(`leat: inbox ${this.consumer}: ${skipped}; to process it, republish it with --again`)
+      }
+      return { first: false, id: result.id }
+    }
+    return { first: true, id: result.id }
   }
 
-  /** Adds one or two entries of a log, and resolves to which are new. A tag says whether a number is an id or a business key. */
-  private async add(sql: Sql, kind: 'id' | 'key', entries: string[], log?: string): Promise<{ added: boolean[]; id: unknown }> {
-    const tags = entries.map((entry) => (/^\d+$/.test(entry) ? `${kind}:${entry}` : ''))
-    const insert = async (lookUp: boolean, logOrPrefix: string) => {
-      const values = [this.consumer, this.notes, logOrPrefix, entries[0], entries[1] ?? '', tags[0], tags[1] ?? '']
-      return (await sql(insertion(this.table, lookUp), values))[0] as Row
-    }
-    let row = await insert(Boolean(log), log || '')
-    const has = (note: string) => this.has(sql, note, row.serializable === 'true')
-    if (row.prefix === null) {
-      row = await insert(false, (await has(`log:${log}`)) ? '' : `${log}:`)
-    }
-    const added = [row.a, row.b].slice(0, entries.length).map((value) => value === 'true')
-    for (const [n, tag] of tags.entries()) {
-      if (!added[n] && tag && row.prefix === '' && this.readable) {
-        added[n] = (await has(`${kind === 'id' ? 'key' : 'id'}:${entries[n]}`)) && (await this.note(sql, tag))
+  /** Resolves to whether a row that exists stands only for other messages, or for the other kind of number. */
+  private async belongsToAnother(sql: Sql, has: (note: string) => Promise<boolean>, prefix: string, kind: Kind, row: InboxRow) {
+    const text = prefix + row.text
+    if (row.decides && row.role === 'shared') {
+      if ((await has(`copy:${text}`)) || (await has(`origin:${text}`))) {
+        return true
       }
+    } else if (row.decides && row.role !== 'exclusive' && (await has(`copy:${text}`))) {
+      return this.note(sql, `origin:${text}`)
     }
-    return { added, id: row.id }
+    if (!isNumber(text) || !this.readable) {
+      return false
+    }
+    const isNew = (await has(`${kind === 'id' ? 'key' : 'id'}:${text}`)) && (await this.note(sql, `${kind}:${text}`))
+    if (isNew && row.role !== 'exclusive') {
+      await this.note(sql, `${row.role === 'shared' ? 'copy' : 'origin'}:${text}`)
+    }
+    return isNew
   }
 
   /** Adds a bookkeeping row, and resolves to whether it is new. */
@@ -213,8 +214,8 @@ export class Inbox {
    * Resolves to whether a bookkeeping row exists. In a serializable transaction, a read would conflict with the inserts of all
    * other handlers. An insert that is undone does not.
    */
-  private async has(sql: Sql, note: string, isSerializable: boolean): Promise<boolean> {
-    if (!isSerializable) {
+  private async has(sql: Sql, note: string, mayRead: boolean): Promise<boolean> {
+    if (mayRead) {
       return (await sql(`select 1 from ${this.table} where consumer = $1 and message = $2`, [this.notes, note])).length > 0
     }
     await sql('savepoint leat_probe')
@@ -226,24 +227,42 @@ export class Inbox {
 }
 
 /**
- * Returns the statement that adds the entries $4 and $5 with their tags $6 and $7. The ids of a log get a prefix, unless it is the
- * first log of the consumer. $3 is that prefix, or with lookUp the log. If the prefix remains unknown, the statement only tries to
- * make that log the first.
+ * Returns the statement that adds rows, whose texts are the values from $4 on, with their notes. The ids of a log get a prefix,
+ * unless it is the first log of the consumer. $3 is that prefix, or with lookUp the log. If the prefix remains unknown, the
+ * statement only tries to make that log the first.
  */
-function insertion(table: string, lookUp: boolean): string {
+function insertion(table: string, rows: InboxRow[], kind: Kind, lookUp: boolean): string {
   const found = `case when not ${serializable} then (
     select case count(*) when 2 then '' when 1 then $3::text || ':' end from ${table}
     where consumer = $2::text and message in ('adopted', 'log:' || $3::text)) end`
-  const insert = `insert into ${table} (consumer, message)`
+  const inserts: string[] = []
+  const insert = (name: string, values: string, condition: string) => {
+    inserts.push(`${name} as (insert into ${table} (consumer, message) select ${values} from place
+      where prefix is not null and (${condition}) on conflict do nothing returning 1)`)
+    return `exists (select from ${name})`
+  }
+  const results = rows.map((row, n) => {
+    const text = `prefix || $${n + 4}::text`
+    const added = insert(`row${n}`, `$1::text, ${text}`, 'true')
+    if (isNumber(row.text)) {
+      insert(`tag${n}`, `$2::text, '${kind}:' || ${text}`, `prefix = '' and ${added}`)
+    }
+    let isNew = added
+    if (lookUp && (row.role === 'origin' || row.role === 'shared')) {
+      isNew += ` or case when ${serializable} then false else exists (select from ${table}
+        where consumer = $2::text and message in ('origin:' || ${text}, 'copy:' || ${text})) end`
+    }
+    if (row.role === 'origin') {
+      isNew = `${added} or ${insert(`note${n}`, `$2::text, 'origin:' || ${text}`, isNew)}`
+    } else if (row.role === 'shared') {
+      insert(`note${n}`, `$2::text, 'copy:' || ${text}`, added)
+    }
+    return `(${isNew})::text as new${n}`
+  })
   const keep = `insert into ${table} (consumer, message, at)`
   return `with place as (select ${lookUp ? found : '$3::text'} as prefix),
     claim as (${keep} select $2::text, 'adopted', '9999-01-01' from place where prefix is null on conflict do nothing returning 1),
     home as (${keep} select $2::text, 'log:' || $3::text, '9999-01-01' from claim on conflict do nothing),
-    a as (${insert} select $1::text, prefix || $4::text from place where prefix is not null on conflict do nothing returning 1),
-    b as (${insert} select $1::text, prefix || $5::text from place where prefix is not null and $5::text <> ''
-      on conflict do nothing returning 1),
-    tags as (${insert} select $2::text, tag from place, (select $6::text from a union all select $7::text from b) added (tag)
-      where prefix = '' and tag <> '' on conflict do nothing)
-    select prefix, exists (select from a)::text as a, exists (select from b)::text as b, (${serializable})::text as serializable,
-      txid_current()::text as id from place`
+    ${inserts.join(',\n')}
+    select prefix, (${serializable})::text as serializable, txid_current()::text as id, ${results.join(', ')} from place`
 }

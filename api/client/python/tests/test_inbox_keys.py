@@ -1,0 +1,117 @@
+"""The contract's scenarios for the key by which an inbox knows a message. See test_contract.py.
+
+With the order "apply", the handler inserts the message's id into the table applied through the inbox "billing". Then it
+fails once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from conftest import Broker
+from test_contract import CLIENTS, Stage, eventually, together
+from test_projections import ReadModel
+from test_two_logs import APPLIED, beside
+
+ONE_ATTEMPT: dict[str, Any] = {"maxDeliveries": 1, "deadLetterKeep": False}
+
+
+def queue(s: Stage, name: str, **policy: Any) -> Stage:
+    declared = beside(s, s.broker, "." + name)
+    declared.declare(**policy)
+    return declared
+
+
+def fan_out(s: Stage, *queues: Stage) -> Stage:
+    orders = beside(s, s.broker, ".orders")
+    s.api.declare(orders.channel, kind="exchange", type="fanout")
+    for target in queues:
+        s.api.call("PUT", "/v1/links", {"source": orders.channel, "target": target.channel})
+    return orders
+
+
+def reject(queue: Stage) -> None:
+    [delivery] = queue.call("POST", "queues/{name}/poll", {"wait": "20s"})["deliveries"]
+    queue.call("POST", "queues/{name}/nack", {"receipts": [delivery["receipt"]], "action": "deadLetter"})
+
+
+def drain(queue: Stage, model: ReadModel) -> int:
+    """Returns the number of all effects when a worker has emptied the queue."""
+    worker = queue.start("consume", database=model.url)
+    eventually(queue.drained)
+    worker.stop()
+    return len(model.sql(APPLIED))
+
+
+def in_another_client(queue: Stage) -> Stage:
+    other = beside(queue, queue.broker)
+    other.client = CLIENTS[CLIENTS.index(queue.client) - 1]
+    other.folder = queue.folder / queue.client
+    other.folder.mkdir(exist_ok=True)
+    return other
+
+
+def each_queue_has_its_own_copy(s: Stage) -> None:
+    model, first, second, third = ReadModel(s), queue(s, "first"), queue(s, "second"), queue(s, "third")
+    for target in first, third:
+        s.api.call("PUT", "/v1/links", {"source": second.channel, "target": target.channel})
+    second.publish("apply")
+    assert [drain(first, model), drain(in_another_client(second), model), drain(third, model)] == [1, 2, 3]
+
+
+def each_failure_is_a_message_of_its_own(s: Stage) -> None:
+    model, last = ReadModel(s), queue(s, "last")
+    errors = queue(s, "errors", deadLetterTo=last.channel, **ONE_ATTEMPT)
+    billing = queue(s, "billing", deadLetterTo=errors.channel, deadLetterKeep=True)
+    shipping = queue(s, "shipping", deadLetterTo=errors.channel, deadLetterKeep=False)
+    fan_out(s, billing, shipping).publish("apply")
+    reject(billing)
+    billing.call("POST", "queues/{name}/dead-letters/recover", {"all": True})
+    reject(billing)
+    reject(shipping)
+    errors.call("POST", "queues/{name}/dead-letters/return", {"filter": {"from": shipping.channel}})
+    reject(shipping)
+    assert drain(errors, model) == 3
+    assert last.call("POST", "queues/{name}/dead-letters/return", {"all": True})["returned"] == 3
+    assert drain(in_another_client(errors), model) == 3, "a returned message keeps its key, in every client"
+
+
+def a_retry_loop_keeps_the_key(s: Stage) -> None:
+    model, shipping = ReadModel(s), queue(s, "shipping")
+    orders = fan_out(s, shipping)
+    wait = queue(s, "wait", messageTtl="10ms", deadLetterExpired=True, deadLetterTo=orders.channel, deadLetterKeep=False)
+    billing = queue(s, "billing", deadLetterTo=wait.channel, **ONE_ATTEMPT)
+    fan_out(s, billing).publish("apply")
+    workers = [subscriber.start("consume", database=model.url) for subscriber in (billing, shipping)]
+    eventually(lambda: all(len(set(worker.said("begin", "id"))) == 2 for worker in workers))
+    eventually(lambda: billing.drained() and shipping.drained())
+    assert len(model.sql(APPLIED)) == 2
+
+
+def each_point_parks_its_own_copy(s: Stage) -> None:
+    model, last = ReadModel(s), queue(s, "last")
+    parking = queue(s, "parking", deadLetterTo=last.channel, **ONE_ATTEMPT)
+    s.publish("apply")
+    for point in "streams/{name}/points/p", "streams/{name}/points/q":
+        s.call("PUT", point, {"from": "earliest"})
+        s.call("PATCH", point, {"maxAttempts": 1, "parkIn": parking.channel})
+        s.call("POST", point + "/fail", {"offset": 0, "reason": "no order 7"})
+    assert drain(parking, model) == 2
+    assert last.call("POST", "queues/{name}/dead-letters/return", {"all": True})["returned"] == 2
+    assert drain(in_another_client(parking), model) == 2
+
+
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        each_queue_has_its_own_copy,
+        each_failure_is_a_message_of_its_own,
+        a_retry_loop_keeps_the_key,
+        each_point_parks_its_own_copy,
+    ],
+)
+def test_inbox_keys(scenario: Callable[[Stage], None], broker: Broker, name: str, tmp_path: Path) -> None:
+    together(scenario, [Stage(client, broker, name, tmp_path) for client in CLIENTS])
