@@ -28,7 +28,7 @@ func TestPublishAsyncCopiesItsMessage(t *testing.T) {
 		received <- body.Messages[0]
 		return false
 	})
-	p := publisher(t, server.URL, client.PublisherConfig{Flights: 1, BatchMessages: 1})
+	p := publisher(t, server.URL, client.PublisherConfig{Flights: 1, BatchMessages: 1, NoDedupIDs: true})
 	p.PublishAsync(t.Context(), message(0)) // the next message waits behind this one
 	m := newMessage()
 	p.PublishAsync(t.Context(), m)
