@@ -159,12 +159,12 @@ class Statements:
         log_id = getattr(message, "log", "") if key is None and self._readable else ""
         rows = rows_of(message, None if key is None else str(key))
         shapes = tuple((row.role, kind if is_number(row.text) else "") for row in rows)
-        enter = partial(self._query, tx, log=log_id, **{f"row{n}": row.text for n, row in enumerate(rows)})
-        [[prefix, serializable, id, *added]] = await enter(insertion(shapes, bool(log_id)), prefix="")
+        values = {"log": log_id} | {f"row{n}": row.text for n, row in enumerate(rows)}
+        [[prefix, serializable, id, *added]] = await self._query(tx, insertion(shapes, bool(log_id)), prefix="", **values)
         has = partial(self._has, tx, may_read=bool(self._readable) and not serializable)
         if prefix is None:
             prefix = "" if await has(f"log:{log_id}") else f"{log_id}:"
-            [[_, _, _, *added]] = await enter(insertion(shapes, False), prefix=prefix)
+            [[_, _, _, *added]] = await self._query(tx, insertion(shapes, False), prefix=prefix, **values)
         for row, is_new in zip(rows, added, strict=True):
             if not (is_new or await self._belongs_to_another(tx, has, prefix, kind, row)) and row.decides:
                 break
