@@ -134,7 +134,7 @@ type MirrorSpec = spec.MirrorSpec
 //	Key     string   // name of the metadata whose value becomes the routing key; default: none
 //	Delete  bool     // whether to delete the rows that were moved; then no long transaction holds the relay back
 //	Every   Duration // polling interval of the table; default 1s
-//	From    string   // latest skips the rows that are in the table already, and acked those that every consumer group in watermill_offsets_<topic> has acked; neither goes with delete; default earliest; one of earliest, latest, acked
+//	From    string   // latest skips the rows that are in the table already, and acked those that every consumer group in watermill_offsets_<topic> has acked; neither goes with delete; default earliest, but a new relay needs it if a group has acked a row; one of earliest, latest, acked
 type RelaySpec = spec.RelaySpec
 
 // ScheduleSpec declares a schedule.

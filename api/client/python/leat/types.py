@@ -2440,8 +2440,6 @@ class Relay(TypedDict):
     """when the relay found its table restored into another cluster, or created again, and had to recover its offset in the table"""
     table: str
     """name of the table with its schema, quoted if necessary"""
-    warning: NotRequired[str]
-    """that the relay repeats rows which Watermill's subscribers have handled; only in the response that creates it"""
 
 
 class RelayList(TypedDict):
@@ -2461,7 +2459,7 @@ RelaySpec = TypedDict(
         "delete": "NotRequired[bool]",
         # polling interval of the table; default 1s
         "every": "NotRequired[str]",
-        # latest skips the rows that are in the table already, and acked those that every consumer group in watermill_offsets_<topic> has acked; neither goes with delete; default earliest
+        # latest skips the rows that are in the table already, and acked those that every consumer group in watermill_offsets_<topic> has acked; neither goes with delete; default earliest, but a new relay needs it if a group has acked a row
         "from": "NotRequired[Literal[\"earliest\", \"latest\", \"acked\"]]",
         # name of the metadata whose value becomes the routing key; default: none
         "key": "NotRequired[str]",
