@@ -96,7 +96,7 @@ type Point struct {
 
 	Retrying []domain.PointRetry `json:"retrying,omitempty" nullable:"false" doc:"failed messages that the point is retrying, at most one for each partition; absent while it is paused"`
 
-	Warning string `json:"warning,omitempty" doc:"only after a reset or the creation: its time is in the future, or it returns to parked or skipped messages, which a projector may not apply"`
+	Warning string `json:"warning,omitempty" doc:"only after a reset or the creation: it returns to parked or skipped messages, which a projector may not apply"`
 
 	ExpectedWait Duration `json:"expectedWait,omitempty" doc:"how long messages may wait for this point before an alert fires; absent: the stream's expectedWait applies"`
 }
@@ -141,7 +141,7 @@ type PointSpec struct {
 
 // PointStart resets a point to a new start position.
 type PointStart struct {
-	From  string          `json:"from" doc:"new start offset: earliest, latest, an offset, or a time (RFC 3339)"`
+	From  string          `json:"from" doc:"new start offset: earliest, latest, an offset, or a time (RFC 3339) that is not in the future"`
 	Epoch domain.Position `json:"epoch,omitempty" doc:"epoch of the offset; the request is refused if the stream has another epoch now"`
 
 	KeepAhead bool `json:"keepAhead,omitempty" doc:"only with earliest: move the partitions that retention has overtaken, and leave the others where they are"`

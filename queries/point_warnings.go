@@ -10,29 +10,19 @@ import (
 )
 
 const pointStartWarningSQL = `-- queries.PointStartWarning
-select $4::timestamptz > clock_timestamp(),
-       (select lower(leat_core.given_up_offsets(p, $3)) from leat.points p where p.channel_id = ` + channelByNameSQL + ` and p.name = $2)`
+select (select lower(leat_core.given_up_offsets(p, $3)) from leat.points p where p.channel_id = ` + channelByNameSQL + ` and p.name = $2)`
 
-// PointStartWarning returns a warning about a point that has just been created or reset at start, or "" if it is likely
-// to do what was meant.
-func (q *Queries) PointStartWarning(ctx context.Context, p *eventstore.Point, start domain.Start) (string, error) {
-	var (
-		inFuture bool
-		givenUp  *domain.Offset
-	)
-	err := q.pool.QueryRow(ctx, pointStartWarningSQL, p.Stream, p.Name, p.Next.Offset, start.Time).Scan(&inFuture, &givenUp)
-	switch {
-	case err != nil:
+// PointStartWarning returns a warning about a point that has just been created or reset, or "" if it is likely to do what
+// was meant.
+func (q *Queries) PointStartWarning(ctx context.Context, p *eventstore.Point) (string, error) {
+	var givenUp *domain.Offset
+	err := q.pool.QueryRow(ctx, pointStartWarningSQL, p.Stream, p.Name, p.Next.Offset).Scan(&givenUp)
+	if err != nil || givenUp == nil {
 		return "", stmt.Wrap(err, "look at point %q of %q", p.Name, p.Stream)
-	case inFuture:
-		return fmt.Sprintf("The time is in the future, so the point is at the end of the stream, and skips any backlog before offset %d. "+
-			"Its readers get new messages at once, without waiting for that time.", p.Next.Offset), nil
-	case givenUp != nil:
-		return fmt.Sprintf("The point will deliver messages again that it has parked or skipped, the first at offset %d. "+
-			"A projector passes such a message without applying it if its read model has a later one. "+
-			"Apply those messages with the projector's handler, or rebuild the read model.", *givenUp), nil
 	}
-	return "", nil
+	return fmt.Sprintf("The point will deliver messages again that it has parked or skipped, the first at offset %d. "+
+		"A projector does not apply such a message if its read model has a later one. "+
+		"Apply those messages with the projector's handler, or rebuild the read model.", *givenUp), nil
 }
 
 const republishWarningSQL = `-- queries.RepublishWarning

@@ -146,6 +146,8 @@ type PointAlignment struct {
 	Response   domain.Alignment // the response to send to the projector
 	ResetTo    *domain.Offset   // where the caller has to move the point first; nil if it stays
 	Generation domain.Position  // the point's generation (which a reset changes) at the time of the comparison
+
+	AcceptsReset bool // the read model can go on after an operator's reset, which the caller has to record first
 }
 
 // PointAlignment compares a point with the offsets that its read model has stored.

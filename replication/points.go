@@ -196,6 +196,17 @@ func (p *Points) Align(ctx context.Context, actor, stream, point string, generat
 	return p.execPointChange(ctx, alignPointSQL, stream, point, generation, to, actor)
 }
 
+const acceptResetSQL = `-- replication.acceptReset
+select leat_core.accept_reset($1, $2, $3, nullif($4, ''))`
+
+// AcceptReset records that a projector can go on after the operators' resets of its point, unless the point's generation has changed.
+func (p *Points) AcceptReset(ctx context.Context, actor, stream, point string, generation domain.Position) error {
+	if err := validatePointArgs(actor, stream, point); err != nil {
+		return err
+	}
+	return p.execPointChange(ctx, acceptResetSQL, stream, point, generation, actor)
+}
+
 const pausePointSQL = `-- replication.pausePoint
 with altered as (
     update leat.points p

@@ -2,6 +2,18 @@
 -- locks the point first, and then its cursors in the order of partitions. It locks several points
 -- in the order of streams and names. Commits lock only cursors.
 
+-- Refuses to put a point at a time in the future: it would skip its backlog, and not wait for that time. The tolerance is for
+-- a caller that means "now", and whose clock is a little ahead.
+create function leat_core.refuse_future_start(start_time timestamptz) returns void
+language plpgsql set search_path = '' set timezone = 'UTC' as $$
+begin
+    if start_time > clock_timestamp() + interval '5s' then
+        raise exception 'from must not be in the future: it is % now. Check the date and the time zone. To skip all messages so far, use latest',
+            to_char(clock_timestamp(), 'YYYY-MM-DD"T"HH24:MI:SS"Z"') using errcode = 'LE003', column = 'from';
+    end if;
+end
+$$;
+
 -- Makes a point, or finds an existing one. An existing point keeps its place, and the function
 -- ignores kind, start_offset and start_time. It may have been split since the caller was written, so
 -- it may have any multiple of partitions, which defaults to 1. If match is null, it may have any filter.
@@ -66,6 +78,7 @@ begin
             rule := null;
         end if;
     end if;
+    perform leat_core.refuse_future_start(start_time);
     stream_start := leat_core.find_start(stream, kind, start_offset, start_time, known_epoch);
     floats_at := case when kind = 'earliest' and stream_start.first_offset > 0 then stream_start.first_offset end;
     single := single and shares = 1;
@@ -236,6 +249,9 @@ $$;
 -- Moves all partitions of a replication point to a new offset, and revokes its readers' leases. Their subscriptions end
 -- with an error, and they resume at the new offset when they reconnect. If skips is true, the event records that the
 -- messages before that offset were skipped on purpose. At the earliest message, the point floats (leat_core.is_floating).
+--
+-- Only operators skip. Their resets are noted as uncheckedReset beside the failure policy, until a projector has compared its
+-- stored offsets with them. Afterwards, a point behind those offsets only means that a commit was lost.
 create function leat_core.reset_point(
     stream       text,
     point        text,
@@ -251,19 +267,28 @@ declare
     stream_start record := leat_core.find_start(stream, kind, start_offset, start_time, known_epoch, true);
     floats       bigint := case kind when 'earliest' then stream_start.next_offset end;
     old_point    leat.points;
+    noted        jsonb;
     moved        bigint;
 begin
+    perform leat_core.refuse_future_start(start_time);
     select p.* into old_point from leat.points p where p.channel_id = stream_start.channel_id and p.name = point for update;
     if not found then
         raise exception 'Stream % has no point %.', stream, point using errcode = 'LE033';
     end if;
     -- These locks order every commit either before the reset event or after this transaction.
     perform from leat.point_cursors c where c.channel_id = stream_start.channel_id and c.name = point order by c.partition for update;
+    if skips then
+        noted := old_point.failures || jsonb_build_object('uncheckedReset', jsonb_build_object(
+            'from', coalesce((old_point.failures #>> '{uncheckedReset,from}')::bigint, (
+                select min(c.next_offset) from leat.point_cursors c where c.channel_id = stream_start.channel_id and c.name = point)),
+            'count', 1 + coalesce((old_point.failures #>> '{uncheckedReset,count}')::bigint, 0)));
+    end if;
     moved := leat_core.append('point.reset', stream_start.channel_id, actor, null, jsonb_build_object('point', point, 'next', stream_start.next_offset,
         'skipsFrom', least(stream_start.next_offset, (
             select min(c.next_offset) from leat.point_cursors c where skips and c.channel_id = stream_start.channel_id and c.name = point)))
-        || leat_core.left_behind(stream_start.channel_id, point) || jsonb_strip_nulls(jsonb_build_object('floatsAt', floats)));
-    update leat.points p set generation = moved, floats_at = floats, began_at = null where p.channel_id = stream_start.channel_id and p.name = point;
+        || leat_core.left_behind(stream_start.channel_id, point) || jsonb_strip_nulls(jsonb_build_object('floatsAt', floats, 'failures', noted)));
+    update leat.points p set generation = moved, floats_at = floats, began_at = null, failures = coalesce(noted, p.failures)
+    where p.channel_id = stream_start.channel_id and p.name = point;
     update leat.point_cursors c
     set next_offset = stream_start.next_offset, committed_at = e.at
     from leat_core.event(moved) e
@@ -282,6 +307,23 @@ begin
     perform from leat.points p where p.channel_id = channel and p.name = point and p.generation = known_generation for update;
     if found then
         perform leat_core.reset_point(stream, point, 'offset', place, null, null, actor, skips => false);
+    end if;
+end
+$$;
+
+-- Records that a projector can go on after the operators' resets of its point, unless there has been another one meanwhile.
+create function leat_core.accept_reset(stream text, point text, known_generation bigint, actor text) returns void
+language plpgsql set search_path = '' as $$
+declare
+    channel integer := (leat_core.find_start(stream, hold => true)).channel_id;
+    kept    leat.points;
+begin
+    update leat.points p set failures = p.failures - 'uncheckedReset'
+    where p.channel_id = channel and p.name = point and p.generation = known_generation and p.failures ? 'uncheckedReset'
+    returning p.* into kept;
+    if found then
+        perform leat_core.append('point.altered', channel, actor, null,
+            jsonb_build_object('point', point, 'outcome', 'checked', 'paused', kept.paused, 'failures', kept.failures));
     end if;
 end
 $$;

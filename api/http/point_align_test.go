@@ -96,6 +96,55 @@ func TestAlignFindsWhatIsMissing(t *testing.T) {
 	require.Contains(t, m.align().Mismatch, "retention")
 }
 
+func TestAlignAfterAnOperatorsReset(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.publish("s", keyed("a a a a a"))
+	s.must(201, "PUT", pointP, `{"from":"earliest"}`)
+	m := withRows(s, map[int]domain.Offset{0: 2})
+	require.Zero(t, m.align(), "a crash before the commit")
+	s.must(200, "POST", pointP+"/commit", `{"offset":2}`)
+	s.must(200, "POST", pointP+"/skip", `{"offset":3}`)
+
+	for _, from := range []string{"earliest", "earliest", "2"} {
+		s.resetPoint(from)
+		why := m.align().Mismatch
+		require.Contains(t, why, "`delete from leat_offsets where stream = 's' and point = 'p'`), run `leat point reset s p --from earliest`")
+		require.Contains(t, why, "undo the reset instead: run `leat point reset s p --from 4`")
+	}
+	s.requireRestored("update leat.points set failures = '{}'")
+	s.resetPoint("4")
+	require.Zero(t, m.align())
+	require.Equal(t, 4, m.next(), "the message stays skipped")
+	require.Contains(t, withRows(s, map[int]domain.Offset{0: 0}).align().Warning, "lacks offset 1", "undoing a reset has skipped nothing")
+	require.Zero(t, m.align(), "the rewind was a projector's")
+
+	s.resetPoint("earliest")
+	rebuilt := withRows(s, nil)
+	require.Zero(t, rebuilt.align())
+	rebuilt.apply(0, 4)
+	s.requireRestored("update leat.points set failures = '{}'")
+	require.Zero(t, rebuilt.align(), "a crash before the rebuild's first commit")
+}
+
+func TestAlignAfterAResetOfAGroup(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", `{"kind":"stream"}`)
+	s.publish("s", keyed("a b a b a"))
+	s.must(201, "PUT", pointP, `{"from":"earliest","partitions":2}`)
+	for undo, applied := range map[string]map[int]domain.Offset{"5": {0: 4, 1: 3}, "3": {0: 4, 1: 1}, "0": {1: 3}} {
+		m := withRows(s, applied)
+		m.recreate(`{"from":"earliest","partitions":2}`)
+		require.Zero(t, m.align())
+		s.resetPoint("earliest")
+		require.Contains(t, m.align().Mismatch, "undo the reset instead: run `leat point reset s p --from "+undo+"`")
+		s.resetPoint(undo)
+		require.Zero(t, m.align(), "although other partitions are ahead of offset %s", undo)
+	}
+}
+
 func TestAlignConvertsPartitions(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

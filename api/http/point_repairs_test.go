@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -196,15 +197,20 @@ func TestPausedReaderLosesOnlyItsOwnMessages(t *testing.T) {
 	require.Equal(t, domain.OffsetGone, readFrame[api.ErrorFrame](t, conn).Problem.Code)
 }
 
-func TestFutureStartWarns(t *testing.T) {
+func TestFutureStartIsRefused(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("s", `{"kind":"stream"}`)
 	s.publish("s", keyed("a a"))
-	require.Contains(t, read[api.Point](s.must(201, "PUT", pointP, `{"from":"2999-01-01T00:00:00Z"}`)).Warning, "future")
-	require.Empty(t, s.resetPoint("2001-01-01T00:00:00Z").Warning)
-	require.Contains(t, s.resetPoint("2999-01-01T00:00:00Z").Warning, "skips any backlog before offset 2")
-	require.Empty(t, s.resetPoint("latest").Warning)
+	in := func(d time.Duration) string { return time.Now().Add(d).UTC().Format(time.RFC3339) }
+	future := fmt.Sprintf(`{"from":%q}`, in(10*time.Minute))
+	s.must(422, "PUT", pointP, future)
+	s.must(422, "GET", "/v1/streams/s/subscribe?point=p&from="+in(time.Hour), "")
+	s.must(201, "PUT", pointP, `{"from":"earliest"}`)
+	s.must(200, "PUT", pointP, future) // an existing point ignores it
+	require.Contains(t, s.must(422, "POST", pointP+"/reset", future).problem().Detail, "use latest")
+	require.Zero(t, read[api.Point](s.must(200, "GET", pointP, "")).Next)
+	require.EqualValues(t, 2, s.resetPoint(in(3*time.Second)).Next, "the caller's clock is a little ahead")
 }
 
 func TestBringingBackAParkedMessageWarns(t *testing.T) {
@@ -220,8 +226,10 @@ points: [{stream: s, point: p, maxAttempts: 1, parkIn: parked}]`)
 	m := withRows(s, map[int]domain.Offset{0: 3})
 
 	require.Empty(t, s.resetPoint("2").Warning)
-	require.Zero(t, m.align(domain.StoredOffset{Offset: 2}))
 	require.Contains(t, s.resetPoint("earliest").Warning, "parked or skipped, the first at offset 1")
+	require.Contains(t, m.align(domain.StoredOffset{Offset: 0}).Mismatch, "was reset to offset 0")
+	m.recreate(`{"from":"earliest"}`)
+	s.must(200, "PATCH", pointP, `{"parkIn":"parked"}`)
 	require.Contains(t, m.align(domain.StoredOffset{Offset: 0}).Warning, "parked or skipped, the first at offset 1")
 	require.Zero(t, withRows(s, nil).align(domain.StoredOffset{Offset: 0}), "a rebuild applies it")
 

@@ -65,7 +65,7 @@ func (s *server) declarePoint(c *call) error {
 		return err
 	}
 	if created {
-		return s.respondWithPlacedPoint(c, http.StatusCreated, start)
+		return s.respondWithPlacedPoint(c, http.StatusCreated)
 	}
 	return s.respondWithPoint(c)
 }
@@ -190,7 +190,7 @@ func (s *server) resetPoint(c *call) error {
 	if err := s.Points.Reset(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), start); err != nil {
 		return err
 	}
-	return s.respondWithPlacedPoint(c, http.StatusOK, start)
+	return s.respondWithPlacedPoint(c, http.StatusOK)
 }
 
 func (s *server) resetOvertaken(c *call, start domain.Start) error {
@@ -216,6 +216,9 @@ func (s *server) alignPoint(c *call) error {
 		return err
 	}
 	alignment, err := s.Queries.PointAlignment(c.ctx(), c.nameParam(), c.pathParam("point"), request)
+	if err == nil && alignment.AcceptsReset {
+		err = s.Points.AcceptReset(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), alignment.Generation)
+	}
 	if err == nil && alignment.ResetTo != nil {
 		err = s.Points.Align(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), alignment.Generation, *alignment.ResetTo)
 	}
@@ -236,14 +239,14 @@ func (s *server) respondWithPoint(c *call) error {
 }
 
 // respondWithPlacedPoint responds with a point that the request has created or reset, and with any warning about its start.
-func (s *server) respondWithPlacedPoint(c *call, status int, start domain.Start) error {
+func (s *server) respondWithPlacedPoint(c *call, status int) error {
 	c.mayHaveCommitted = true
 	point, err := s.Queries.Point(c.ctx(), c.nameParam(), c.pathParam("point"))
 	if err != nil {
 		return err
 	}
 	wire := pointOf(&point)
-	wire.Warning, err = s.Queries.PointStartWarning(c.ctx(), &point, start)
+	wire.Warning, err = s.Queries.PointStartWarning(c.ctx(), &point)
 	if err != nil {
 		return err
 	}

@@ -4,43 +4,55 @@
 -- Returns the offsets that a point has passed on purpose since a position: parked and skipped messages, and those that a reset
 -- has jumped over. A later reset to an earlier offset brings them back. What a floating point has lost before it
 -- began counts if that only continues such a jump, or if the read model is still empty.
-create function leat_core.waived_offsets(p leat.points, after bigint, is_empty boolean default false) returns int8multirange
+--
+-- A reset that takes back an unchecked one (leat_core.reset_point) jumps over nothing up to where the point was before. With
+-- undone, the result is that from before the unchecked resets.
+create function leat_core.waived_offsets(p leat.points, after bigint, is_empty boolean default false, undone boolean default false)
+returns int8multirange
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off as $$
 declare
     waived int8multirange := '{}';
+    former int8multirange := '{}'; -- waived before the unchecked resets
     e      record;
 begin
     for e in
         select r.kind, (r.data ->> 'next')::bigint as next, (r.data #>> '{failures,offset}')::bigint as failed,
                coalesce((r.data ->> 'skipsFrom')::bigint, 0) as skips_from, r.data -> 'floatsAt' as floats_at, (r.data ->> 'lostBelow')::bigint as lost_below,
-               (select min(n::bigint) from jsonb_array_elements(r.data -> 'lostFrom') n) as lost_from
+               (select min(n::bigint) from jsonb_array_elements(r.data -> 'lostFrom') n) as lost_from,
+               r.data #> '{failures,uncheckedReset,count}' = '1' as is_first,
+               int8multirange(int8range(0, coalesce((r.data #>> '{failures,uncheckedReset,from}')::bigint, 0))) as passed
         from leat_core.rare_events('{point.created,point.reset,point.altered}', array[p.channel_id], after) r
         where r.data ->> 'point' = p.name
           and (r.kind <> 'point.altered' or r.data ->> 'outcome' in ('parked', 'skipped') or r.data ?& '{floatsAt,lostBelow}')
         order by r.position
     loop
+        if e.kind = 'point.reset' and e.is_first then
+            former := waived;
+        end if;
         waived := case e.kind
             when 'point.altered' then waived + int8multirange(case
                 when e.lost_below is null then int8range(e.failed, e.failed + 1)
                 when e.floats_at <> 'null' or is_empty or waived @> e.lost_from - 1 then int8range(e.lost_from, e.lost_below)
                 else 'empty'
             end)
-            when 'point.reset' then (waived + int8multirange(int8range(e.skips_from, null))) - int8multirange(int8range(e.next, null))
+            when 'point.reset' then (waived + (int8multirange(int8range(e.skips_from, null)) - (e.passed - former))) - int8multirange(int8range(e.next, null))
             else waived - int8multirange(int8range(e.next, null))
         end;
     end loop;
-    return waived;
+    return case when undone then former else waived end;
 end
 $$;
 
 -- Returns the first offset in [low, high) whose message a read model should have applied but has not, or null. The gaps
 -- array has the range of unapplied offsets for each partition. A message counts only if it matches every filter that
 -- the replication point has had since it was published.
-create function leat_core.first_missing(p leat.points, gaps int8range[], low bigint, high bigint, is_empty boolean default false) returns bigint
+create function leat_core.first_missing(
+    p leat.points, gaps int8range[], low bigint, high bigint, is_empty boolean default false, undone boolean default false
+) returns bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off as $$
 declare
     after  bigint := coalesce((select m.position from leat_core.stream_event(p.channel_id, low) m), 0);
-    wanted int8multirange := int8multirange(int8range(low, high)) - leat_core.waived_offsets(p, after, is_empty);
+    wanted int8multirange := int8multirange(int8range(low, high)) - leat_core.waived_offsets(p, after, is_empty, undone);
 begin
     if isempty(wanted) then
         return null;

@@ -1,6 +1,6 @@
 // Package align compares a replication point with the offsets that its read model has stored in another database. If
 // the point is past a message that the read model lacks, the point must be rewound. If the number of partitions has
-// changed, the stored offsets are converted.
+// changed, the stored offsets are converted. If an operator has reset the point behind them, the projector has to end.
 //
 // Other projectors may be updating those offsets concurrently. So before relying on or changing a row of the offsets
 // table, the comparison asks the caller to lock it. The caller repeats the request until the result names no rows to
@@ -30,6 +30,8 @@ type Result struct {
 	Response   domain.Alignment
 	ResetTo    *domain.Offset
 	Generation domain.Position
+
+	AcceptsReset bool // the read model can go on after an operator's reset, which the caller has to record
 }
 
 // Compare checks a replication point against the offsets that its read model has stored. It changes nothing.
@@ -39,7 +41,7 @@ func Compare(ctx context.Context, pool *pgxpool.Pool, stream, point string, requ
 	}
 	a := aligner{pool: pool, stream: stream, point: point, request: request}
 	response, err := a.compare(ctx)
-	return Result{response, a.resetTo, a.Generation}, err
+	return Result{response, a.resetTo, a.Generation, a.acceptsReset}, err
 }
 
 func (a *aligner) compare(ctx context.Context) (domain.Alignment, error) {
@@ -57,6 +59,12 @@ func (a *aligner) compare(ctx context.Context) (domain.Alignment, error) {
 	partitions, err := a.storedPartitionCount(ctx)
 	if err != nil {
 		return domain.Alignment{}, err
+	}
+	if a.Reset != nil {
+		if why, err := a.checkReset(ctx, partitions); err != nil || why != "" {
+			return domain.Alignment{Mismatch: why}, err
+		}
+		a.acceptsReset = true
 	}
 	if partitions != len(a.Cursors) {
 		return a.repartition(ctx, partitions)
@@ -102,6 +110,7 @@ type aligner struct {
 	appliedOffsets     []domain.StoredOffset // the stored offsets that record a message applied to the read model
 	defaultStartOffset domain.Offset         // start offset of a partition that has no stored offset
 	resetTo            *domain.Offset
+	acceptsReset       bool
 }
 
 // unappliedRange is an offset range in which the read model has applied nothing of a partition. Any message of the partition in

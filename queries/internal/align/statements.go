@@ -12,7 +12,7 @@ import (
 const pointStateSQL = `-- align.pointState
 select p.channel_id, p.generation, s.first_offset, s.end_offset,
        array(select c.next_offset from leat.point_cursors c where c.channel_id = p.channel_id and c.name = p.name order by c.partition),
-       a.ids, a.keys
+       a.ids, a.keys, p.failures -> 'uncheckedReset'
 from leat_core.find_start($1) s
 join leat.points p on p.channel_id = s.channel_id and p.name = $2
 cross join lateral (
@@ -31,6 +31,7 @@ type pointState struct {
 	Cursors    []domain.Offset
 	IDs        []domain.MessageID // ID at each applied offset, clamped to the stream's end; 0 if no longer in the log
 	Keys       []string
+	Reset      *uncheckedReset // nil if there is none
 }
 
 func (a *aligner) loadPointState(ctx context.Context) (err error) {
@@ -87,7 +88,7 @@ func (a *aligner) loadPointHistory(ctx context.Context) (pointHistory, error) {
 const firstMissingSQL = `-- align.firstMissing
 select coalesce(m.place, -1), coalesce(case when m.place is not null then leat_core.partition_at(p, m.place) end, 0)
 from leat.points p
-cross join lateral leat_core.first_missing(p, array(select int8range(g.low, g.high) from unnest($3::bigint[], $4::bigint[]) g (low, high)), $5, $6, $7) m (place)
+cross join lateral leat_core.first_missing(p, array(select int8range(g.low, g.high) from unnest($3::bigint[], $4::bigint[]) g (low, high)), $5, $6, $7, $8) m (place)
 where p.channel_id = $1 and p.name = $2`
 
 // searchResult is the result of a search for a missing message.
@@ -102,6 +103,11 @@ type searchResult struct {
 // findFirstMissing looks for a message that the read model lacks, in the first maxMessagesPerSearch offsets of gaps, which has one range per
 // partition.
 func (a *aligner) findFirstMissing(ctx context.Context, gaps []unappliedRange) (searchResult, error) {
+	return a.searchGaps(ctx, gaps, false)
+}
+
+// searchGaps is findFirstMissing. With undone, it ignores the unchecked resets.
+func (a *aligner) searchGaps(ctx context.Context, gaps []unappliedRange, undone bool) (searchResult, error) {
 	var lows, highs []int64
 	all := unappliedRange{low: a.End}
 	for _, g := range gaps {
@@ -115,7 +121,7 @@ func (a *aligner) findFirstMissing(ctx context.Context, gaps []unappliedRange) (
 		return searchResult{Missing: noOffset}, nil
 	}
 	end := min(all.high, all.low+maxMessagesPerSearch)
-	found, err := query[searchResult](ctx, a, firstMissingSQL, a.Channel, a.point, lows, highs, all.low, end, len(a.appliedOffsets) == 0)
+	found, err := query[searchResult](ctx, a, firstMissingSQL, a.Channel, a.point, lows, highs, all.low, end, len(a.appliedOffsets) == 0, undone)
 	found.searchedUpTo = end
 	found.hasMore = end < all.high
 	return found, err

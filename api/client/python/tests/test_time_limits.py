@@ -67,7 +67,7 @@ def a_failure_after_a_stored_part_advises_no_rebuild(s: Stage, batches: bool) ->
     assert model.applied() == [*before, last] and model.parked() == [thrown]
     assert "smaller batches" in runner.err.read_text() and "applied before" not in runner.err.read_text()
 
-    s.call("POST", "streams/{name}/points/p/reset", {"from": "earliest"})
+    model.lose_commits()
     eventually(lambda: "applied before" in runner.err.read_text())
     assert model.applied() == [*before, last]
 

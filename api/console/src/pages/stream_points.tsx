@@ -332,14 +332,13 @@ function Preview({ stream, from, point }: { stream: string; from: string; point?
     <Response of={page}>
       {({ messages, first, end }) => {
         const start = messages[0]?.offset ?? end
+        // Without the offset below, the broker gets the time itself, and judges it by its own clock.
+        if (messages.length === 0 && !/^\d*$/.test(from) && Date.parse(from) > Date.now()) {
+          return <Note kind="warn">This time is in the future, so the broker will refuse it. Check the date and the time zone.</Note>
+        }
         return (
           <>
             <Trimmed stream={channel.data?.stream} from={from} />
-            {!/^\d*$/.test(from) && Date.parse(from) > Date.now() && (
-              <Note kind="warn">
-                This time is in the future. The point goes to the present end of the stream, and does not wait for that time.
-              </Note>
-            )}
             {point && <p>{effect(point, Math.max(start, first), first)}</p>}
             {point && (point.partitions ?? [point]).some(({ next }) => next > start) && <Rewind of={point} />}
             {/* The end of the stream moves on, so a reset goes to the offset that was shown. */}
@@ -377,8 +376,8 @@ function Rewind({ of: { stream, point } }: { of: Point }) {
   return (
     <Note kind="warn">
       <p>
-        A reset alone does not rewind a projector. It keeps its own offsets, and skips the messages up to them, also parked ones:
-        the lag falls to 0, but the read model stays as it is.
+        A reset alone does not rewind a projector. It keeps its own offsets, and ends with an error if the point is reset behind
+        them.
       </p>
       <p>
         To rebuild the read model, stop the projector, empty its tables, and delete its offsets in its own database. Then reset

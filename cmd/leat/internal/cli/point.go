@@ -108,7 +108,7 @@ func pointCommitCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-const projectorResetNote = "A projector skips the messages that it has already applied. To rebuild its read model, stop it, empty its\n" +
+const projectorResetNote = "A projector ends if its point is reset behind its stored offsets. To rebuild its read model, stop it, empty its\n" +
 	"tables, delete its rows in leat_offsets, and then reset the point to earliest."
 
 func pointResetCommand(c *cli) *cobra.Command {
