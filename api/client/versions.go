@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"time"
 
 	"leat/api"
 	"leat/eventstore/domain"
@@ -61,13 +60,6 @@ func (c *Client) transact(ctx context.Context, t api.Transaction, attempt attemp
 		t.Publish[i].Messages = c.withCauses(ctx, part.Messages)
 	}
 	return attempt(ctx, c, request{method: http.MethodPost, path: []string{"v1", "transactions"}, body: t})
-}
-
-// WaitForPoint blocks until a replication point has committed the given offset. The wait parameter is the timeout, at
-// most 30 s, after which it fails with the error code "busy". In a consumer group, it waits only for that message's partition.
-func (c *Client) WaitForPoint(ctx context.Context, stream, point string, offset domain.Offset, wait time.Duration) (api.Point, error) {
-	v := url.Values{"minOffset": {offset.String()}, "wait": {wait.String()}}
-	return call[api.Point](ctx, c, request{method: http.MethodGet, path: pointPath(stream, point), query: v})
 }
 
 // FailPoint reports a failed attempt at the next message of a point, whose failure policy decides the outcome.

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Literal
 
 from leat._values import Duration, seconds
-from leat.types import Problem
+from leat.types import Point, Problem
 
 
 @dataclasses.dataclass(eq=False)
@@ -16,7 +16,7 @@ class Error(Exception):
 
     code: str
     """machine-readable. The client itself adds unreachable, connection_lost, unexpected_answer, timeout,
-    history_trimmed, flow_failed, offset_mismatch and broker_too_old
+    history_trimmed, flow_failed, not_processed, offset_mismatch and broker_too_old
     """
     detail: str
     """a human-readable description"""
@@ -34,6 +34,8 @@ class Error(Exception):
     """the status in HTTP, or 0"""
     problem: Problem | None = None
     """the broker's full error response"""
+    point: Point | None = None
+    """with not_processed: the result of the wait, whose outcome is parked or skipped"""
 
     def __str__(self) -> str:
         return f"{self.code}: {self.detail}"

@@ -432,10 +432,10 @@ class EventStore(Transport):
     async def wait_for_point(
         self, stream: str, point: str, offset: int, *, wait: Duration = 5, timeout: Duration | None = None
     ) -> Point:
-        """Returns when a point has passed an offset. Raises busy after wait, which is at most 30 seconds.
+        """Returns when a point has committed an offset. Raises busy after wait, which is at most 30 seconds.
 
-        The outcome of the result says whether that message was committed, parked or skipped. In a consumer group, it
-        waits only for that message's partition.
+        If the point has parked or skipped that message, it raises the Error not_processed, whose point has the outcome.
+        In a consumer group, it waits only for that message's partition.
 
         :param timeout: how long until it gives up, and raises the Error timeout. Unlike wait, which the broker
             enforces, it also ends a call to a frozen broker. Make it longer than wait.
@@ -444,6 +444,9 @@ class EventStore(Transport):
         path = "/v1/streams/{name}/points/{point}"
         query = {"minOffset": offset, "wait": duration("wait", wait)}
         found: Point = await limit.run(lambda: self.call("GET", path, name=stream, point=point, **query))
+        if (outcome := found.get("outcome")) in ("parked", "skipped"):
+            detail = f"Point {point} of {stream} has {outcome} offset {offset}, so its readers have not processed it."
+            raise Error("not_processed", detail, point=found)
         return found
 
     async def fail_point(self, stream: str, point: str, offset: int, reason: str) -> str:

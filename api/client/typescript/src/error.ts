@@ -6,7 +6,7 @@ export class LeatError extends Error {
   override readonly name = 'LeatError'
   /**
    * Machine-readable. The client adds unreachable, connection_lost, unexpected_answer, timeout, aborted, history_trimmed,
-   * flow_failed, offset_mismatch and broker_too_old to the codes of the broker.
+   * flow_failed, not_processed, offset_mismatch and broker_too_old to the codes of the broker.
    */
   readonly code: string
   /** A human-readable description. */
@@ -25,6 +25,8 @@ export class LeatError extends Error {
   readonly status: number
   /** The broker's full error response. */
   readonly problem?: Schemas['Problem']
+  /** With not_processed: the result of the wait, whose outcome is parked or skipped. */
+  readonly point?: Schemas['Point']
 
   constructor(code: string, detail: string, more: Partial<LeatError> = {}) {
     super(`${code}: ${detail}`, more.cause === undefined ? {} : { cause: more.cause })
@@ -37,6 +39,7 @@ export class LeatError extends Error {
     this.retryAfter = more.retryAfter ?? 0
     this.status = more.status ?? 0
     this.problem = more.problem
+    this.point = more.point
   }
 
   static {

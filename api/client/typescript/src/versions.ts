@@ -452,8 +452,8 @@ export class EventStore extends Transport {
   }
 
   /**
-   * Resolves when a point has passed an offset. The outcome of the result says whether that message was committed, parked or
-   * skipped. Throws busy after wait, which is at most 30s. In a consumer group, it waits only for that message's partition.
+   * Resolves when a point has committed an offset. Throws busy after wait, which is at most 30s, and not_processed if the point
+   * has parked or skipped that message. In a consumer group, it waits only for that message's partition.
    *
    * @param options unlike wait, which the broker enforces, these also end a call to a frozen broker. Make the timeout longer
    * than wait.
@@ -467,7 +467,12 @@ export class EventStore extends Transport {
   ): Promise<Schemas['Point']> {
     const limit = new TimeLimit(options, true, true)
     const input = { path: { name: stream, point }, query: { minOffset: offset, wait } }
-    return limit.run(() => this.call('get', '/v1/streams/{name}/points/{point}', input, { signal: limit.signal }))
+    const found = await limit.run(() => this.call('get', '/v1/streams/{name}/points/{point}', input, { signal: limit.signal }))
+    if (found.outcome === 'parked' || found.outcome === 'skipped') {
+      const detail = `Point ${point} of ${stream} has ${found.outcome} offset ${offset}, so its readers have not processed it.`
+      throw new LeatError('not_processed', detail, { point: found })
+    }
+    return found
   }
 
   /** Reports a failed attempt at the next message of a point, whose failure policy decides the outcome. */

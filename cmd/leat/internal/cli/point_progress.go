@@ -1,11 +1,14 @@
 package cli
 
 import (
+	"cmp"
+	"errors"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"leat/api"
+	"leat/api/client"
 )
 
 func pointAlterCommand(c *cli) *cobra.Command {
@@ -55,7 +58,7 @@ func pointAlterCommand(c *cli) *cobra.Command {
 }
 
 func pointWaitCommand(c *cli) *cobra.Command {
-	cmd := &cobra.Command{Use: "wait <stream> <point> <offset>", Short: "Wait until a point has passed an offset, and show whether it parked or skipped that message"}
+	cmd := &cobra.Command{Use: "wait <stream> <point> <offset>", Short: "Wait until a point has committed an offset; fail if it has parked or skipped that message"}
 	wait := cmd.Flags().Duration("wait", 5*time.Second, "how long to wait, at most 30s")
 	cmd.RunE = c.withBroker(func(c *call) error {
 		offset, err := c.offsetArg(2)
@@ -63,6 +66,9 @@ func pointWaitCommand(c *cli) *cobra.Command {
 			return err
 		}
 		point, err := c.broker.WaitForPoint(c.ctx(), c.args[0], c.args[1], offset, *wait)
+		if _, ok := errors.AsType[*client.NotProcessedError](err); ok {
+			return cmp.Or(c.printPoint(&point, nil), error(&exitError{exitFailed, terminalSafe(err.Error())}))
+		}
 		return c.printPoint(&point, err)
 	})
 	return cmd

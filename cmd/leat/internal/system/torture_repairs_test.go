@@ -254,6 +254,9 @@ func (o *repairs) perform(ctx context.Context, r repair) error {
 	o.count("repairs: "+r.name, 1)
 
 	point, err := o.any(o.r).WaitForPoint(ctx, repairStream, repairPoint, last, 30*time.Second)
+	if _, ok := errors.AsType[*client.NotProcessedError](err); ok {
+		err = nil // the outcome is checked later
+	}
 	if err == nil {
 		o.locked(func() { o.waits = append(o.waits, waitResult{last, point.Outcome, time.Now()}) })
 	}

@@ -196,6 +196,9 @@ test('waiting for a flow covers the points of its streams', async () => {
   await leat.call('patch', '/v1/streams/{name}/points/{point}', { path, body: { maxAttempts: 1 } })
   await leat.call('post', '/v1/streams/{name}/points/{point}/fail', { path, body: { offset: 1, reason: 'not a number' } })
   await assert.rejects(leat.waitForFlow(poison), { code: 'flow_failed', message: /has failed.*not a number/ })
+  await leat.call('post', '/v1/streams/{name}/points/{point}/skip', { path, body: { offset: 1 } })
+  const skipped = await leat.waitForPoint('awaited', 'totals', 1).catch((error) => error)
+  assert.deepEqual([skipped.code, skipped.point.outcome], ['not_processed', 'skipped'])
   const large = (await leat.publish('awaited', 3)).messageId ?? 0
   const messages = Array.from({ length: 10_000 }, () => ({ payload: 1, causedBy: [large] }))
   await leat.call('post', '/v1/channels/{name}/messages', { path: { name: 'awaited' }, body: { messages } })
