@@ -14,6 +14,7 @@ const (
 	FrameMessages   = "messages"
 	FrameCommitted  = "committed"
 	FrameAssigned   = "assigned"
+	FrameErased     = "erased"
 	FrameConsuming  = "consuming" // first frame of a push consumer
 	FrameDeliveries = "deliveries"
 	FrameSettled    = "settled"
@@ -31,7 +32,8 @@ const (
 	FrameFlow     = "flow"     // from a push consumer
 	FrameHandover = "handover" // from a member of a group
 
-	FrameAutoCommit = "autoCommit" // from a subscriber with a point
+	FrameAutoCommit   = "autoCommit"   // from a subscriber with a point
+	FrameAcceptErased = "acceptErased" // from a subscriber with a point
 )
 
 // MaxClientFrame is the greatest size of a client's frame in bytes. It is the same as for an HTTP
@@ -59,6 +61,7 @@ type SubscribedFrame struct {
 	Paused     string          `json:"paused,omitempty" doc:"why the point delivers no messages now"`
 	Causes     bool            `json:"causes,omitzero" doc:"true: the broker accepts causedBy in a publish"`
 	AutoCommit bool            `json:"autoCommit,omitzero" doc:"true: on a WebSocket, the broker accepts an AutoCommitFrame"`
+	Erasures   bool            `json:"erasures,omitzero" doc:"true: on a WebSocket, the broker accepts an AcceptErasedFrame"`
 	Log        domain.LogID    `json:"log,omitempty" doc:"ID of the log that the offsets and message IDs belong to"`
 }
 
@@ -68,7 +71,7 @@ func SubscribedFrameOf(at domain.Subscribed) SubscribedFrame {
 		Type: FrameSubscribed, Stream: at.Stream, Epoch: at.Next.Epoch, Next: at.Next.Offset, First: at.First, End: at.End,
 		Point: at.Point, Member: at.Member, Resumed: at.Resumed, Leases: at.Leases, Reader: at.Reader,
 		Generation: at.Generation, Filtered: at.Filtered, Paused: at.Paused, Causes: true, AutoCommit: at.AutoCommit != nil,
-		PartitionCount: at.PartitionCount,
+		PartitionCount: at.PartitionCount, Erasures: at.AcceptErased != nil,
 	}
 }
 
@@ -102,6 +105,18 @@ type CommittedFrame struct {
 // the subscription ends or somebody waits for the point. It confirms only a CommitFrame.
 type AutoCommitFrame struct {
 	Type string `json:"type" enum:"autoCommit"`
+}
+
+// AcceptErasedFrame asks for ErasedFrames. Without it, the broker closes the connection with point_moved if an unacknowledged
+// message is erased and the point has been paused, so that the client discards its whole buffer.
+type AcceptErasedFrame struct {
+	Type string `json:"type" enum:"acceptErased"`
+}
+
+// ErasedFrame has the present form of unacknowledged messages that are erased. It comes before the heartbeat that ends a pause.
+type ErasedFrame struct {
+	Type     string          `json:"type" enum:"erased"`
+	Messages []StreamMessage `json:"messages" nullable:"false" doc:"each replaces the buffered message with its offset, which keeps its lease and its place"`
 }
 
 // AssignedFrame says that the partitions of a member of a group have changed.

@@ -22,6 +22,7 @@ type pageResult struct {
 	page          streamlog.Page
 	cursor        streamlog.Cursor // where the next page starts
 	hubGeneration int              // the hub's generation before the read, to detect a possible failover during it
+	erasureCount  int64            // the hub's before the read
 	fromRing      bool             // the page is a message of the ring, which had to wait for memory
 	memory        *readbudget.Hold
 	err           error
@@ -58,6 +59,9 @@ func (s *Subscription) advancePage() error {
 	s.pageReadRunning = false
 	if result.err != nil {
 		return result.err
+	}
+	if result.erasureCount != s.hub.erasureCount.Load() { // the page may have content that is erased by now
+		return nil
 	}
 	s.page = result.page.Messages
 	if result.fromRing {
@@ -109,7 +113,7 @@ func (s *Subscription) readPageWithRetry(ctx context.Context, c streamlog.Cursor
 
 // readInTurn reads as much as the read budget allows, and charges it.
 func (s *Subscription) readInTurn(ctx context.Context, c streamlog.Cursor, below domain.Offset, memory *readbudget.Hold) *pageResult {
-	result := &pageResult{cursor: c, memory: memory}
+	result := &pageResult{cursor: c, memory: memory, erasureCount: s.hub.erasureCount.Load()}
 	memory.OnReclaimed(s.markReclaimed)
 	if shared, _, _ := s.ring.read(c.Next, 1); len(shared) > 0 { // Next reports an error of the ring
 		result.page.Messages = shared

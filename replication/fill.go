@@ -183,17 +183,31 @@ select (select greatest(max(e.position), $1, leat_core.active_from() - 1) from l
 // evictStaleMessages empties the ring buffers after an erasure or after messages were assigned versions, because the cached
 // messages may be stale. Subscriptions then read the log table until new messages arrive.
 func (h *Hub) evictStaleMessages(ctx context.Context) error {
-	var erased, indexed domain.Position
-	if err := h.config.Pool.QueryRow(ctx, lastInvalidationsSQL, h.lastErasedEvent, h.lastIndexedEvent).Scan(&erased, &indexed); err != nil || erased == h.lastErasedEvent && indexed == h.lastIndexedEvent {
+	h.evictionMu.Lock()
+	erased, indexed := h.lastErasedEvent, h.lastIndexedEvent
+	h.evictionMu.Unlock()
+	if err := h.config.Pool.QueryRow(ctx, lastInvalidationsSQL, erased, indexed).Scan(&erased, &indexed); err != nil {
 		return err
 	}
-	h.lastErasedEvent = erased
-	h.lastIndexedEvent = indexed
+	h.evictionMu.Lock() // held to the end, so that no other caller returns before the rings are empty
+	defer h.evictionMu.Unlock()
+	isNewErasure := erased > h.lastErasedEvent
+	if !isNewErasure && indexed <= h.lastIndexedEvent {
+		return nil
+	}
+	h.lastErasedEvent = max(erased, h.lastErasedEvent)
+	h.lastIndexedEvent = max(indexed, h.lastIndexedEvent)
 	h.mu.Lock()
 	rings := h.allRings()
 	h.mu.Unlock()
 	for _, r := range rings {
 		r.updateAndWake(func() { r.evictBefore(r.end) })
+	}
+	if isNewErasure {
+		h.erasureCount.Add(1)
+		if h.config.Points != nil {
+			h.config.Points.wakeMembers()
+		}
 	}
 	return nil
 }

@@ -87,8 +87,11 @@ type Hub struct {
 	fillQueue            []*ring // rings that wait for their missing messages to be loaded
 	stopped              bool
 
-	lastErasedEvent  domain.Position      // last message.erased event seen; only pollStreamsLoop uses it
-	lastIndexedEvent domain.Position      // last stream.indexed event seen; only pollStreamsLoop uses it
+	evictionMu       sync.Mutex
+	lastErasedEvent  domain.Position // last message.erased event seen
+	lastIndexedEvent domain.Position // last stream.indexed event seen
+	erasureCount     atomic.Int64    // rises when the rings have been emptied after an erasure
+
 	fullPollSchedule eventstore.QuietScan // decides when to poll all streams; only pollStreamsLoop uses it
 
 	// Only the tail's goroutine uses these fields.

@@ -31,7 +31,7 @@ func (s *Subscription) Next(ctx context.Context, idle time.Duration) (domain.Str
 		deadline = timer.C
 	}
 	for {
-		batch, w, err := s.tryNextBatch()
+		batch, w, err := s.tryNextBatch(ctx)
 		if err != nil {
 			err = s.passTrimmed(ctx, err)
 			if err == nil {
@@ -78,9 +78,8 @@ var closedChan = func() chan struct{} {
 	return c
 }()
 
-// tryNextBatch makes one non-blocking attempt to produce the next batch. If none is available, it returns what Next should wait
-// for.
-func (s *Subscription) tryNextBatch() (batch domain.StreamBatch, w waitCondition, err error) {
+// tryNextBatch makes one attempt to produce the next batch. If none is available, it returns what Next should wait for.
+func (s *Subscription) tryNextBatch(ctx context.Context) (batch domain.StreamBatch, w waitCondition, err error) {
 	if s.err != nil {
 		return batch, w, s.err
 	}
@@ -95,9 +94,8 @@ func (s *Subscription) tryNextBatch() (batch domain.StreamBatch, w waitCondition
 		batch.Held = s.leases()
 		return batch, waitCondition{hasResult: reassigned}, err
 	}
-	if s.membership != nil && s.membership.currentPauseReason() != s.reportedPauseReason {
-		s.reportedPauseReason = s.membership.currentPauseReason()
-		return s.newBatch(nil, nil), waitCondition{hasResult: true}, nil
+	if batch, w.hasResult, err = s.nextNotice(ctx); err != nil || w.hasResult {
+		return batch, w, err
 	}
 	s.mu.Lock()
 	room := s.freeWindowSlots()
@@ -109,7 +107,7 @@ func (s *Subscription) tryNextBatch() (batch domain.StreamBatch, w waitCondition
 		batch.WindowFull = true
 		return batch, waitCondition{hasResult: true}, nil
 	}
-	if room == 0 || s.isSuspended() {
+	if room == 0 || s.reportedPauseReason != "" || s.isSuspended() {
 		s.err = s.translateRingError(s.ring.endError())
 		return batch, w, s.err
 	}
@@ -127,6 +125,25 @@ func (s *Subscription) tryNextBatch() (batch domain.StreamBatch, w waitCondition
 		return batch, waitCondition{allFilteredOut: s.request.Pattern != "" || s.subscribedReply.Filtered && !s.inConsumerGroup(), wake: closedChan}, nil
 	}
 	return s.newBatch(matching, leases), waitCondition{hasResult: true}, nil
+}
+
+// nextNotice returns a batch that reports erased messages, or else a pause or its end. So a reader learns of all erasures during
+// a pause before it goes on.
+func (s *Subscription) nextNotice(ctx context.Context) (batch domain.StreamBatch, ok bool, err error) {
+	var reason string
+	if s.membership != nil {
+		reason = s.membership.currentPauseReason()
+	}
+	erased, err := s.followErasures(ctx, reason == "" && s.reportedPauseReason != "")
+	if err != nil || len(erased) == 0 && reason == s.reportedPauseReason {
+		return batch, false, err
+	}
+	if len(erased) == 0 {
+		s.reportedPauseReason = reason
+	}
+	batch = s.newBatch(nil, nil)
+	batch.Erased = erased
+	return batch, true, nil
 }
 
 func (s *Subscription) isClosed() bool {

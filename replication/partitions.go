@@ -49,6 +49,7 @@ func (s *Subscription) join(ctx context.Context) error {
 	s.subscribedReply.Paused = s.reportedPauseReason
 	s.subscribedReply.Leases = s.leases()
 	s.subscribedReply.AutoCommit = s.enableAutoCommit
+	s.subscribedReply.AcceptErased = s.acceptErased
 	if s.inConsumerGroup() {
 		s.subscribedReply.PartitionCount = m.partitionCount
 	} else {

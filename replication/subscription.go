@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
@@ -41,6 +42,7 @@ type Subscription struct {
 	closed          chan struct{}
 	windowFreed     chan struct{} // tells Next that the flow-control window has room
 	pageArrived     chan struct{} // tells Next that a page has arrived
+	acceptsErased   atomic.Bool   // see domain.Subscribed.AcceptErased
 
 	// Only Next uses these fields.
 	pageCursor          streamlog.Cursor // the next read of the table begins here
@@ -49,6 +51,7 @@ type Subscription struct {
 	membershipChanged   bool   // the membership has changed
 	reportedPauseReason string // the pause reason last reported to the subscriber
 	reportedFullWindow  bool   // a batch has had WindowFull
+	erasureCount        int64  // the hub's, when the subscription last followed it
 	err                 error  // why the subscription ended
 
 	mu             sync.Mutex
@@ -74,6 +77,7 @@ func (h *Hub) subscribe(ctx context.Context, request domain.SubscribeRequest) (*
 	s := &Subscription{
 		hub: h, request: request, client: readbudget.ClientOf(ctx), partitions: map[int]*assignedPartition{0: {}},
 		closed: make(chan struct{}), windowFreed: make(chan struct{}, 1), pageArrived: make(chan struct{}, 1),
+		erasureCount: h.erasureCount.Load(),
 	}
 	if err := s.validateRequest(); err != nil {
 		return nil, err

@@ -58,6 +58,9 @@ func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) 
 	if p.autoCommit = s.commitsEnabled() && s.config.CommitEvery == 0 && s.config.CommitInterval == 0; p.autoCommit {
 		p.pendingFrames = append(p.pendingFrames, api.AutoCommitFrame{Type: api.FrameAutoCommit})
 	}
+	if frame.Erasures {
+		p.pendingFrames = append(p.pendingFrames, api.AcceptErasedFrame{Type: api.FrameAcceptErased})
+	}
 	if !s.inGroup {
 		// Treat everything before the offset at which this connection starts as already acked and committed.
 		p.committed[domain.Lease{}] = frame.Next

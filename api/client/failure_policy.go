@@ -127,6 +127,9 @@ func (p failureReporter) retryMessage(ctx context.Context, m Message) error {
 		if ok, err := batch.AwaitTurn(m.Offset); !ok {
 			return cmp.Or(err, errAssignmentLost)
 		}
+		if erased, ok := batch.Erased(m.Offset); ok {
+			m.StreamMessage = erased
+		}
 		failure := p.subscription.callHandler(ctx, p.handle, []Message{m})
 		if failure == nil || isCleanStop(failure) || ctx.Err() != nil {
 			return failure

@@ -82,6 +82,7 @@ type subscription struct {
 // bufferEntry is a received message or a mark. A mark records progress past filtered-out messages at the end of a frame.
 type bufferEntry struct {
 	message         *api.StreamMessage
+	key             string // in dispatchQueue; an erasure removes it from the message
 	logID           domain.LogID
 	epoch           domain.Position
 	pointGeneration domain.Position
@@ -144,7 +145,8 @@ func (s *subscription) beginSession(frame *api.SubscribedFrame) error {
 	// A changed generation means that an operator has reset the replication point. A start offset before the last
 	// commit means that the database has lost that commit, as in a restore.
 	renewed := frame.Resumed && s.pointGeneration != 0 && frame.Generation != s.pointGeneration
-	moved := s.pointMoved || renewed || (!s.inGroup && frame.Next < s.committedOffset)
+	paused := s.isPaused() || frame.Paused != "" // the broker reports erasures only for the messages of this connection
+	moved := s.pointMoved || renewed || paused || (!s.inGroup && frame.Next < s.committedOffset)
 	s.pointMoved = false
 	s.pointGeneration = frame.Generation
 	s.memberName = frame.Member
@@ -233,7 +235,7 @@ func (s *subscription) enqueueMessages(messages []api.StreamMessage, next domain
 		if !s.inGroup && m.Offset < s.nextReceiveOffset {
 			continue // already buffered or handled
 		}
-		s.addEntry(bufferEntry{message: m, logID: s.logID, epoch: s.epoch, pointGeneration: s.pointGeneration, readerID: s.readerID, nextOffset: m.Offset + 1, session: s.sessionCount})
+		s.addEntry(bufferEntry{message: m, key: m.RoutingKey, logID: s.logID, epoch: s.epoch, pointGeneration: s.pointGeneration, readerID: s.readerID, nextOffset: m.Offset + 1, session: s.sessionCount})
 		s.nextReceiveOffset = max(s.nextReceiveOffset, m.Offset+1)
 	}
 	if err := s.offsetChecker.checkNextOffset(next); err != nil {
@@ -258,7 +260,7 @@ func (s *subscription) enqueueMessages(messages []api.StreamMessage, next domain
 func (s *subscription) addEntry(e bufferEntry) {
 	s.entries = append(s.entries, e)
 	if s.dispatchQueue != nil && !e.progressOnly {
-		s.dispatchQueue.push(e.message.RoutingKey, true, s.firstEntrySeq+len(s.entries)-1)
+		s.dispatchQueue.push(e.key, true, s.firstEntrySeq+len(s.entries)-1)
 	}
 }
 
@@ -401,6 +403,10 @@ func (s *subscription) callHandler(ctx context.Context, handle batchHandler, bat
 func (s *subscription) recordResult(ctx context.Context, number int, batch []Message, err error) {
 	succeeded := err == nil || isCleanStop(err)
 	s.mu.Lock()
+	var key string
+	if s.dispatchQueue != nil && number >= s.firstEntrySeq {
+		key = s.entries[number-s.firstEntrySeq].key
+	}
 	if succeeded {
 		s.markHandled(number, len(batch))
 	} else if s.handlerErr == nil && !errors.Is(err, errEndedWhileWaiting) && (ctx.Err() == nil || !errors.Is(err, context.Canceled)) {
@@ -416,7 +422,7 @@ func (s *subscription) recordResult(ctx context.Context, number int, batch []Mes
 	}
 	s.mu.Unlock()
 	if s.dispatchQueue != nil && succeeded {
-		s.dispatchQueue.finishKey(batch[0].RoutingKey)
+		s.dispatchQueue.finishKey(key)
 	}
 }
 

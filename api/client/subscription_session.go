@@ -131,6 +131,12 @@ func (s *subscription) handleFrame(sock *socket, p *commitWriter, kind string, d
 		}
 		p.setNextReceiveOffset(*frame.Next)
 		return s.enqueueMessages(nil, *frame.Next)
+	case api.FrameErased:
+		frame, err := decodeFrame[api.ErasedFrame](data)
+		if err != nil {
+			return err
+		}
+		s.replaceErased(frame.Messages)
 	case api.FrameCommitted:
 		frame, err := decodeFrame[api.CommittedFrame](data)
 		if err != nil {

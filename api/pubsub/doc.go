@@ -70,8 +70,8 @@
 // In a queue, a message becomes a dead letter after 1,000 nacks (the default of declared
 // queues), or if it cannot be unmarshalled (TestUnreadableMessages). A stream has no dead
 // letters, so its group waits. The middleware RecordErrors stores a handler's error with its
-// nack in a queue, and SubscriberConfig.MaxNackDelay makes a stream back off. With
-// SubscriberConfig.SkipErased, an erased message cannot block a stream (TestErasedMessages).
+// nack in a queue, and SubscriberConfig.MaxNackDelay makes a stream back off. An erased
+// message is skipped, so it cannot block a stream (TestErasedMessages).
 //
 // # What it does not do
 //

@@ -47,8 +47,10 @@ type SubscriberConfig struct {
 	// MaxNackDelay turns on exponential backoff in streams: the delay begins at NackDelay, and doubles with each nack of
 	// the same message, up to this limit. Default: 0, a constant delay.
 	MaxNackDelay time.Duration
-	// SkipErased passes over the erased messages of a stream. They have no payload, and only the metadata leat-erased, so a
-	// handler that decodes its messages, as those of cqrs do, would nack one forever. Default: false, which delivers them.
+	// DeliverErased delivers the erased messages of a stream, for a handler that acts on erasures. They have no payload, and
+	// only the metadata leat-erased. One that is nacked, or cannot be unmarshaled, is skipped. Default: all are skipped.
+	DeliverErased bool
+	// Deprecated: erased messages are skipped unless DeliverErased is set.
 	SkipErased bool
 
 	// CloseTimeout is how long handlers may still ack messages after Close, or after the

@@ -111,9 +111,6 @@ func (s *subscription) subscribe(ctx context.Context, partitions int) error {
 		Grace: config.CloseTimeout, FailFast: true,
 		OnSubscribed: func(api.SubscribedFrame) { s.markConnected() }, OnLost: s.logDisconnect, OnAssigned: s.logAssignment,
 	}, func(ctx context.Context, m client.Message) error {
-		if config.SkipErased && handled.IsErased(m.Content) {
-			return nil
-		}
 		return s.deliverUntilAcked(ctx, Received{
 			Topic: s.topic, RoutingKey: m.RoutingKey, Content: m.Content, MessageID: m.MessageID, CausedBy: m.CausedBy,
 			OriginMessageID: m.OriginMessageID, PublishedAt: m.PublishedAt, Position: new(m.Position()), Log: m.Log,
@@ -121,7 +118,7 @@ func (s *subscription) subscribe(ctx context.Context, partitions int) error {
 	})
 }
 
-// deliverUntilAcked delivers a message of a stream, and again after each nack.
+// deliverUntilAcked delivers a message of a stream, and again after each nack, unless it is erased by then.
 func (s *subscription) deliverUntilAcked(ctx context.Context, received Received) error {
 	config := &s.subscriber.config
 	backoff := supervise.Backoff{Min: config.NackDelay, Max: max(config.NackDelay, config.MaxNackDelay)}
@@ -132,6 +129,12 @@ func (s *subscription) deliverUntilAcked(ctx context.Context, received Received)
 		if ok, err := batch.AwaitTurn(offset); !ok {
 			return err
 		}
+		m, erased := batch.Erased(offset)
+		if erased && !config.DeliverErased {
+			return nil
+		} else if erased {
+			received.RoutingKey, received.Content = m.RoutingKey, m.Content
+		}
 		acked, err := s.deliver(ctx, received)
 		switch {
 		case errors.Is(err, errHeldBack):
@@ -140,11 +143,10 @@ func (s *subscription) deliverUntilAcked(ctx context.Context, received Received)
 			return context.Canceled // the message counts as not handled and is redelivered
 		case acked:
 			return nil
-		}
-		if nacks == 0 && handled.IsErased(received.Content) {
-			s.logger.Error(erasureAdvice, cmp.Or(err, errNacked), watermill.LogFields{"offset": offset})
-		}
-		if err != nil {
+		case erased:
+			s.logger.Error("an erased message was not handled, and is skipped", cmp.Or(err, errNacked), watermill.LogFields{"offset": offset})
+			return nil
+		case err != nil:
 			return err
 		}
 		delay = backoff.Next(delay)
@@ -159,7 +161,6 @@ func (s *subscription) deliverUntilAcked(ctx context.Context, received Received)
 const (
 	adviceAfterNacks = 10
 	backoffAdvice    = "a message keeps failing, and is redelivered without a backoff: set SubscriberConfig.MaxNackDelay"
-	erasureAdvice    = "an erased message was not handled, and blocks the stream: to skip such messages, set SubscriberConfig.SkipErased"
 )
 
 var (

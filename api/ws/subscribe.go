@@ -2,6 +2,7 @@ package ws
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"net/http"
 	"sync/atomic"
@@ -67,6 +68,9 @@ func sendBatch(ctx context.Context, s *session, batch *domain.StreamBatch) error
 			return err
 		}
 	}
+	if len(batch.Erased) > 0 {
+		return sendErased(ctx, s, batch.Erased)
+	}
 	if len(batch.Messages) == 0 && !batch.Assigned {
 		return s.send(ctx, api.HeartbeatFrame{Type: api.FrameHeartbeat, Next: &batch.Next.Offset, End: &batch.End, Paused: batch.Paused, WindowFull: batch.WindowFull})
 	}
@@ -82,6 +86,23 @@ func sendBatch(ctx context.Context, s *session, batch *domain.StreamBatch) error
 		}
 		rest = rest[n:]
 		leases = leases[min(n, len(leases)):]
+	}
+	return nil
+}
+
+func sendErased(ctx context.Context, s *session, erased []*domain.StreamMessage) error {
+	for len(erased) > 0 {
+		frame := struct {
+			Type     string            `json:"type"`
+			Messages []json.RawMessage `json:"messages"`
+		}{Type: api.FrameErased}
+		for _, m := range erased[:messagesPerFrame(erased)] {
+			frame.Messages = append(frame.Messages, m.Encoded(api.EncodeStreamMessage))
+		}
+		if err := s.send(ctx, frame); err != nil {
+			return err
+		}
+		erased = erased[len(frame.Messages):]
 	}
 	return nil
 }
@@ -146,10 +167,12 @@ func (h *subscribeHandler) receive(ctx context.Context, s *session, kind string,
 		return h.commit(ctx, s, commit.Lease, offset, commit.Epoch)
 	case api.FrameAutoCommit:
 		return h.startAutoCommit(frame)
+	case api.FrameAcceptErased:
+		return h.acceptErased(frame)
 	case api.FrameHandover:
 		return h.handOver(ctx, s, frame)
 	default:
-		return unknownFrameTypeError(kind, api.FrameAck, api.FrameCommit, api.FrameAutoCommit, api.FrameHandover, api.FrameHeartbeat)
+		return unknownFrameTypeError(kind, api.FrameAck, api.FrameCommit, api.FrameAutoCommit, api.FrameAcceptErased, api.FrameHandover, api.FrameHeartbeat)
 	}
 }
 
@@ -168,6 +191,22 @@ func (h *subscribeHandler) startAutoCommit(frame []byte) error {
 		return domain.NewError(domain.InvalidRequest, "The subscription has no replication point to commit to.")
 	}
 	begin()
+	return nil
+}
+
+func (h *subscribeHandler) acceptErased(frame []byte) error {
+	if err := decode(frame, &api.AcceptErasedFrame{}); err != nil {
+		return err
+	}
+	subscription := h.active.Load()
+	if subscription == nil {
+		return errNotSubscribedYet
+	}
+	accept := subscription.Subscribed().AcceptErased
+	if accept == nil {
+		return domain.NewError(domain.InvalidRequest, "Only the reader of a replication point is told of erasures.")
+	}
+	accept()
 	return nil
 }
 

@@ -205,6 +205,9 @@ type Subscribed struct {
 	// AutoCommit makes acks count as commits, which the broker stores about once a second, and at once when the subscription
 	// ends or somebody waits for the point. It is nil without a point.
 	AutoCommit func()
+	// AcceptErased promises that the subscriber replaces its buffered messages with those in StreamBatch.Erased. Otherwise, the
+	// subscription ends with point_moved if they are erased and the point has been paused. It is nil without a point.
+	AcceptErased func()
 
 	Stream string
 	Next   StreamPosition // position of the first message that may come
@@ -229,7 +232,7 @@ type Subscribed struct {
 
 // StreamBatch is the result of one read from a subscription.
 type StreamBatch struct {
-	Messages []*StreamMessage // empty only if Assigned is set or the batch is a heartbeat
+	Messages []*StreamMessage // empty only if Assigned or Erased is set, or the batch is a heartbeat
 	// Leases has the lease of each message. It is nil without a group.
 	Leases []Lease
 	// Next is the position after all messages that were delivered, or that did not match
@@ -242,6 +245,8 @@ type StreamBatch struct {
 	// member may already get messages of the partitions that this member has lost.
 	Assigned bool
 	Held     []Lease
+	// Erased has the present form of unacked messages that are erased. See Subscribed.AcceptErased.
+	Erased []*StreamMessage
 
 	Paused string // why the point delivers no messages now
 	// WindowFull is set in one heartbeat, when SubscribeRequest.WindowBytes is first reached. A subscriber that acks only

@@ -46,9 +46,9 @@ type Config struct {
 // Handler applies a message to the read model. It must not end the transaction, or have effects outside it.
 type Handler func(ctx context.Context, tx pgx.Tx, m client.Message) error
 
-// ErrOffsetMismatch reports that the read model cannot resume from its stored offset: for example, the stream was
-// recreated, or retention has removed a message that was not applied yet. The text of the returned error says what to
-// do.
+// ErrOffsetMismatch reports that the read model cannot resume from its stored offset: for example, an operator has reset
+// the point behind it, the stream was recreated, or retention has removed a message that was not applied yet. The text of
+// the returned error says what to do.
 var ErrOffsetMismatch = errors.New("the stream has other messages than those that were applied")
 
 // Run reads a stream from a replication point and applies its messages to the read model, skipping erased ones. A
@@ -295,7 +295,9 @@ func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Mess
 		if len(fresh) == 0 && r.isHeldBack(ctx) {
 			break
 		}
+		_, erased := handled.StreamBatchIn(ctx).Erased(m.Offset)
 		switch partition := m.Lease.Partition; {
+		case erased: // while the batch waited
 		case m.Offset > h.rows[partition].Offset:
 			fresh = append(fresh, m)
 			h.rows[partition] = domain.StoredOffset{Partition: partition, Offset: m.Offset, MessageID: m.MessageID}

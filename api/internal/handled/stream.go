@@ -3,6 +3,7 @@ package handled
 import (
 	"context"
 
+	"leat/api"
 	"leat/eventstore/domain"
 )
 
@@ -18,6 +19,8 @@ type StreamBatch interface {
 	// handler has to return the error, which is nil for a withdrawn batch. It must have finished the batch's earlier messages,
 	// because a pause commits them. So does the end of the subscription, after which no message gets a turn.
 	AwaitTurn(offset domain.Offset) (bool, error)
+	// Erased returns the present form of the message at this offset if it is erased, which may have happened since the handler got it.
+	Erased(offset domain.Offset) (api.StreamMessage, bool)
 }
 
 type streamBatchKey struct{}

@@ -299,7 +299,9 @@ class Projection(Subscription):
         while rest and (new or not (self.paused or withdrawn.done() or self.is_ending())):
             message = rest.popleft()
             offset, id = held.rows[partition_of(message)]
-            if message.offset > offset:
+            if message.id in self.erased:
+                pass
+            elif message.offset > offset:
                 new.append(message)
                 held.rows[partition_of(message)] = message.offset, message.id
             elif message.id > id:  # a newer id at an applied offset: the stream was replaced

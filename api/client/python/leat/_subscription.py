@@ -79,6 +79,8 @@ class Subscription(Reader):
         """done when the messages received so far no longer count"""
         self.revoked: set[tuple[str | None, int]] = set()
         """assignments that the broker has rejected. Their buffered messages must not overtake a failed one"""
+        self.erased: set[int] = set()
+        """the ids of messages that were erased after their batch had begun"""
         self.group = False
         self.active: bool | None = None
         """whether this member has a partition; None before its first assignment"""
@@ -94,6 +96,8 @@ class Subscription(Reader):
         """whether the broker commits what is acked on this connection"""
         self.auto_due = False
         """whether this connection has yet to enable auto-commit"""
+        self.erasures_due = False
+        """whether this connection has yet to ask for erased messages"""
         self.received = 0
         """the offset after the last received message"""
         self.seen = 0
@@ -114,6 +118,9 @@ class Subscription(Reader):
         generation = frame.get("generation", 0)
         if frame["resumed"] and self.generation not in (0, generation):
             self.moved = True  # the point was reset while this client was disconnected
+        if self.paused or frame.get("paused"):
+            self.moved = True  # the broker reports erasures only for the messages of this connection
+        self.erasures_due = frame.get("erasures", False)
         self.generation = generation
         if (count := frame.get("partitionCount", 0)) != self.partition_count:
             self.partition_count, self.split_at = count, generation
@@ -158,7 +165,7 @@ class Subscription(Reader):
         if self.is_ending():
             self.stop()
         while (self.paused or self.stopped.done()) and not withdrawn.done():
-            self.finish(list(itertools.takewhile(lambda item: item.message is not message, self.running)), None)
+            self.finish(list(itertools.takewhile(lambda item: item.message.id != message.id, self.running)), None)
             self.changed.set()
             if self.stopped.done():
                 raise EndedInBatch
@@ -223,6 +230,8 @@ class Subscription(Reader):
                 self._note_pause(frame.get("paused", ""))
                 self.window_full |= frame.get("windowFull", False)
                 self._accept(frame.get("messages", []), frame["next"])
+            case "erased":
+                self._replace(frame["messages"])
             case "assigned":
                 self._assign(frame["leases"])
             case "committed" | "error" if "offset" in frame:
@@ -247,6 +256,18 @@ class Subscription(Reader):
             self._pass(next)  # the client must commit past filtered-out messages
         self.changed.set()
         self.start()
+
+    def _replace(self, messages: list[StreamMessage]) -> None:
+        """Replaces buffered messages with their erased form. Each keeps its place, so none is skipped or repeated."""
+        erased = {fields["messageId"]: fields for fields in messages}
+        for item in itertools.chain(self.running, self.ready, *self.behind.values()):
+            old = item.message
+            if fields := erased.get(old.id):
+                lease = {"lease": old.fields["lease"]} if "lease" in old.fields else {}
+                place = old.epoch, old.generation, old.reader, old.stream, old.log
+                item.message, item.undecodable = read({**fields, **lease}, *place)
+                if item in self.running:
+                    self.erased.add(old.id)
 
     def _pass(self, next: int) -> None:
         """Records progress past filtered-out messages."""
@@ -278,6 +299,7 @@ class Subscription(Reader):
         return [decode(item.message) for item in batch if item.message.raw or "leat-erased" not in item.message.headers]
 
     async def handle(self, batch: list[Item]) -> BaseException | None:
+        self.erased.clear()
         if not self.report_failures:
             return await self._call_handler(batch)
         withdrawn = self.withdrawn
@@ -352,6 +374,9 @@ class Subscription(Reader):
     async def report(self, socket: Socket) -> bool:
         if self.leaving and await self._hand_over(socket):
             return True
+        if self.erasures_due:
+            self.erasures_due = False
+            await socket.send({"type": "acceptErased"})
         if self.auto_due:
             self.auto, self.auto_due = True, False
             await socket.send({"type": "autoCommit"})

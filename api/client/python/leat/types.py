@@ -21,6 +21,10 @@ class AMQPSpec(TypedDict):
     """the only virtual host in which AMQP clients find the channel; default: each one whose prefix its name has"""
 
 
+class AcceptErasedFrame(TypedDict):
+    type: Literal["acceptErased"]
+
+
 class AckFrame(TypedDict):
     lease: NotRequired[str]
     """lease of the message, in a group"""
@@ -796,6 +800,12 @@ EraseRequest = TypedDict(
         "withoutKey": "NotRequired[bool]",
     },
 )
+
+
+class ErasedFrame(TypedDict):
+    messages: list[StreamMessage]
+    """each replaces the buffered message with its offset, which keeps its lease and its place"""
+    type: Literal["erased"]
 
 
 class Erasure(TypedDict):
@@ -1744,7 +1754,7 @@ class Point(TypedDict):
     """the message at which the failure policy has stopped the point; paused has its error"""
     stream: str
     warning: NotRequired[str]
-    """only after a reset or the creation: its time is in the future, or it returns to parked or skipped messages, which a projector may not apply"""
+    """only after a reset or the creation: it returns to parked or skipped messages, which a projector may not apply"""
 
 
 class PointCommit(TypedDict):
@@ -1887,7 +1897,7 @@ PointStart = TypedDict(
     {
         # epoch of the offset; the request is refused if the stream has another epoch now
         "epoch": "NotRequired[int]",
-        # new start offset: earliest, latest, an offset, or a time (RFC 3339)
+        # new start offset: earliest, latest, an offset, or a time (RFC 3339) that is not in the future
         "from": "str",
         # only with earliest: move the partitions that retention has overtaken, and leave the others where they are
         "keepAhead": "NotRequired[bool]",
@@ -3204,6 +3214,8 @@ class SubscribedFrame(TypedDict):
     end: int
     """offset that the next published message will get"""
     epoch: int
+    erasures: NotRequired[bool]
+    """true: on a WebSocket, the broker accepts an AcceptErasedFrame"""
     filtered: NotRequired[bool]
     """true: the point has a filter, so offsets may be missing"""
     first: int

@@ -16,6 +16,8 @@ from conftest import Broker
 from network import response
 from test_contract import CLIENTS, Stage, eventually, together
 
+import leat
+
 POINT = "streams/{name}/points/p"
 
 
@@ -87,6 +89,25 @@ def a_paused_member_starts_no_handler(s: Stage) -> None:
     a_paused_reader_starts_no_handler(s, partitions=2, concurrency=4)
 
 
+def a_paused_reader_forgets_what_is_erased(s: Stage, **options: object) -> None:
+    """Its first handler outlasts the pause, and is not repeated."""
+    s.declare("stream")
+    ids = s.publish("", key="a", until=str(s.gate)) + s.publish("", "throw", "", key="a")
+    reader = s.start("subscribe", **options)
+    reader.says(1, "begin", "id")
+    s.pause(reader)
+    s.api.call("POST", "/v1/erase", {"messageIds": [ids[2]]})
+    s.resume()
+    s.gate.touch()
+    assert reader.says(4, "end", "id") == ids
+    eventually(lambda: s.point()["lag"] == 0)
+    assert reader.said("begin", "id") == ids
+
+
+def a_paused_member_forgets_what_is_erased(s: Stage) -> None:
+    a_paused_reader_forgets_what_is_erased(s, partitions=2, concurrency=4)
+
+
 def a_pause_holds_back_a_retry(s: Stage) -> None:
     s.declare("stream")
     s.call("PUT", POINT, {"from": "earliest"})
@@ -129,7 +150,9 @@ def a_group_backs_off_stops_and_skips(s: Stage) -> None:
     s.call("POST", POINT + "/skip", {"offset": 1})
     eventually(lambda: s.point()["lag"] == 0)
     assert [id for id in reader.said("begin", "id") if id != ids[0]] == ids[2:]
-    assert s.api.wait_for_point(s.channel, "p", 1)["outcome"] == "skipped"
+    with pytest.raises(leat.Error, match="not_processed") as raised:
+        s.api.wait_for_point(s.channel, "p", 1)
+    assert raised.value.point and raised.value.point["outcome"] == "skipped"
 
 
 def a_skip_ends_the_backoff(s: Stage) -> None:
@@ -295,6 +318,8 @@ def a_reconnect_before_the_first_message_skips_nothing(s: Stage) -> None:
         a_late_failure_does_not_undo_a_reset,
         a_paused_reader_starts_no_handler,
         a_paused_member_starts_no_handler,
+        a_paused_reader_forgets_what_is_erased,
+        a_paused_member_forgets_what_is_erased,
         a_pause_holds_back_a_retry,
         a_group_backs_off_stops_and_skips,
         a_skip_ends_the_backoff,

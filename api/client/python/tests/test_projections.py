@@ -7,6 +7,8 @@ The job "project" inserts the id of each message into the table applied, and the
 from __future__ import annotations
 
 import asyncio
+import re
+import subprocess
 import uuid
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,7 +18,7 @@ from urllib.parse import urlsplit
 
 import psycopg
 import pytest
-from conftest import Broker
+from conftest import LEAT, Broker
 from psycopg.rows import dict_row
 from test_contract import CLIENTS, QUICK, Driver, Stage, eventually, together
 
@@ -49,6 +51,10 @@ class ReadModel:
         eventually(lambda: self.stage.point()["lag"] == 0)
         return self.sql("select id from {0}.applied order by n")
 
+    def lose_commits(self) -> None:
+        """Puts the point back as if no commit had reached the broker. Unlike an operator's reset, that ends no projector."""
+        self.sql(f"select leat_core.align_point('{self.stage.channel}', 'p', {self.stage.point()['generation']}, 0, 'test')")
+
     def parked(self) -> list[int]:
         return [m["originMessageId"] for m in self.stage.call("GET", "queues/{name}.parked/messages")["messages"]]
 
@@ -77,7 +83,7 @@ def a_batch_handler_gets_only_new_messages(s: Stage) -> None:
     assert model.applied() == ids
     first.stop()
     ids += s.publish(*[""] * 3)
-    s.call("POST", "streams/{name}/points/p/reset", {"from": "earliest"})
+    model.lose_commits()
     second = model.run(batches=True)
     assert model.applied() == ids
     assert [sum(runner.said("batch", "size")) for runner in (first, second)] == [5, 3]
@@ -94,7 +100,7 @@ def a_redelivered_message_is_applied_once(s: Stage) -> None:
     killed.process.kill()  # kill the projector in the middle of a transaction
     killed.process.wait()
     s.gate.touch()
-    s.call("POST", "streams/{name}/points/p/reset", {"from": "earliest"})  # as if no commit had reached the broker
+    model.lose_commits()
     model.sql("revoke create on schema {0} from {0}")
     runner = model.run()
     assert sorted(model.applied()) == ids and "applied before" in runner.err.read_text()
@@ -168,7 +174,50 @@ def a_pause_ends_the_transaction_after_its_running_handler(s: Stage) -> None:
     assert model.applied() == ids and not model.parked()
 
 
+def a_paused_projector_stores_nothing_that_is_erased(s: Stage) -> None:
+    """The erased message is in the batch that the pause has interrupted."""
+    model = ReadModel(s, maxAttempts=1)
+    first, second, erased, last = s.publish("", until=str(s.gate)) + s.publish("", "", "")
+    runner = model.run()
+    runner.says(1, "begin", "id")
+    s.pause(runner)
+    s.gate.touch()
+    s.api.call("POST", "/v1/erase", {"messageIds": [erased]})
+    s.resume()
+    assert model.applied() == runner.said("begin", "id") == [first, second, last]
+
+
+def a_reset_behind_the_stored_offsets_ends_the_projector(s: Stage) -> None:
+    def advice(runner: Driver) -> list[str]:
+        assert runner.process.wait(60) != 0
+        return re.findall("`((?:leat|delete) .*?)`", runner.err.read_text())[-3:]
+
+    def follow(command: str) -> None:
+        subprocess.run([LEAT, *command.split()[1:], "--url", s.broker.url], check=True)
+
+    model = ReadModel(s)
+    ids = [id for key in "abcd" for id in s.publish("", key=key)]
+    running = model.run(partitions=2)
+    assert running.says(4, "end", "id") == model.applied() == ids
+    s.call("POST", "streams/{name}/points/p/reset", {"from": "earliest"})
+    delete, rewind, undo = advice(running)
+    assert advice(model.run()) == [delete, rewind, undo] and s.point()["next"] == 0
+
+    follow(undo)
+    ids += s.publish("")
+    running = model.run()
+    assert model.applied() == ids
+    running.stop()
+
+    model.sql("set search_path = {0}; truncate applied; " + delete)
+    follow(rewind)
+    model.run()
+    assert model.applied() == ids
+
+
 SCENARIOS = [
+    a_paused_projector_stores_nothing_that_is_erased,
+    a_reset_behind_the_stored_offsets_ends_the_projector,
     a_pause_ends_the_transaction_after_its_running_handler,
     nothing_overtakes_a_failure_that_a_reset_has_voided,
     a_failing_message_is_isolated,

@@ -14,4 +14,6 @@ export interface Gate {
    * subscription ends. The batch's messages before this one must be finished, because a pause or the end commits them.
    */
   awaitTurn(message: { offset: number }): Promise<boolean>
+  /** Returns a message of the batch as it is now: it may have been erased since the handler got it. */
+  current<M extends { messageId: number }>(message: M): M
 }

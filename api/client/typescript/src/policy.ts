@@ -108,7 +108,7 @@ export class FailurePolicy<T> {
     const { withdrawn } = gate
     for (const pause = pauses(); await gate.awaitTurn(message);) {
       try {
-        await this.callHandler([message], gate)
+        await this.callHandler([gate.current(message)], gate)
         return true
       } catch (failure) {
         const result = signal?.aborted ? { outcome: 'stopped', retryAfterSeconds: 0 } : await this.report(message, failure)

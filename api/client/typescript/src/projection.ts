@@ -369,7 +369,9 @@ export class Projection<T> {
       const { offset, messageId } = message
       const partition = partitionOf(message)
       const stored = held.rows.get(partition)
-      if (!stored || offset > stored.offset) {
+      if (gate.current(message) !== message) {
+        // It was erased while the batch waited.
+      } else if (!stored || offset > stored.offset) {
         fresh.push(message)
         held.rows.set(partition, { partition, offset, messageId })
       } else if (messageId <= stored.messageId) {

@@ -83,11 +83,13 @@ export async function* subscribe<T>(
   }
 }
 
-type Frame = Schemas['MessagesFrame'] | Schemas['HeartbeatFrame'] | Schemas['CommittedFrame'] | Schemas['AssignedFrame']
+type Frame = Schemas['MessagesFrame' | 'HeartbeatFrame' | 'CommittedFrame' | 'AssignedFrame' | 'ErasedFrame']
 
 class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private items: Item<T>[] = []
   private running: Item<T>[] = []
+  /** By id: the messages of the running batch that were erased after it had begun. */
+  private readonly erased = new Map<number, StreamMessage<T>>()
   /** The lost leases whose handovers the broker waits for. */
   private leaving: string[] = []
   private readonly windowBytes: number
@@ -189,7 +191,12 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   /** Returns the gate of the running batch. */
   gate(): Gate {
     const withdrawn = this.withdrawal.signal
-    return { withdrawn, isPaused: () => Boolean(this.paused), awaitTurn: ({ offset }) => this.awaitTurn(offset, withdrawn) }
+    return {
+      withdrawn,
+      isPaused: () => Boolean(this.paused),
+      awaitTurn: ({ offset }) => this.awaitTurn(offset, withdrawn),
+      current: <M extends { messageId: number }>(message: M) => (this.erased.get(message.messageId) as M | undefined) ?? message,
+    }
   }
 
   private async awaitTurn(offset: number, withdrawn: AbortSignal): Promise<boolean> {
@@ -208,6 +215,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
 
   /** Ends the running batch. */
   finish(): void {
+    this.erased.clear()
     this.handled(this.running.splice(0))
   }
 
@@ -257,6 +265,9 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     if (resumed && this.generation && generation !== this.generation) {
       this.moved = true // the point was reset while this client was disconnected
     }
+    if (this.paused || frame.paused) {
+      this.moved = true // the broker reports erasures only for the messages of this connection
+    }
     this.generation = generation
     if (frame.partitionCount !== this.partitionCount) {
       this.partitionCount = frame.partitionCount
@@ -285,6 +296,9 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     this.auto = this.commits && !this.left ? new Map(this.told) : undefined
     if (this.auto) {
       this.write({ type: 'autoCommit' })
+    }
+    if (frame.erasures) {
+      this.write({ type: 'acceptErased' })
     }
     this.accept([], next)
   }
@@ -334,6 +348,9 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
         this.notePause(frame.paused)
         this.accept([], frame.next as number)
         break
+      case 'erased':
+        this.replace(frame.messages)
+        break
       case 'assigned':
         this.leaving.push(...(this.leases ?? []).filter((lease) => !frame.leases.includes(lease)))
         this.leases = frame.leases
@@ -375,6 +392,23 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     }
     this.wake()
     this.tell()
+  }
+
+  /** Replaces buffered messages with their erased form. Each keeps its place, so none is skipped or repeated. */
+  private replace(messages: Schemas['StreamMessage'][]): void {
+    const erased = new Map(messages.map((wire) => [wire.messageId, wire]))
+    for (const item of [...this.running, ...this.items]) {
+      const wire = item.message && erased.get(item.message.messageId)
+      if (!item.message || !wire) {
+        continue
+      }
+      const { stream, epoch, generation, reader, lease } = item.message
+      const place = { stream, epoch, generation, ...(reader && { reader }), ...(lease && { lease }) }
+      item.message = Object.assign(unopened<T, Schemas['StreamMessage']>(wire), place)
+      if (this.running.includes(item)) {
+        this.erased.set(wire.messageId, opened(item.message))
+      }
+    }
   }
 
   private get commits(): boolean {

@@ -9,6 +9,7 @@ import (
 
 	"leat/api"
 	"leat/api/pubsub"
+	"leat/eventstore/domain"
 )
 
 // needsPayload refuses an empty message.
@@ -37,32 +38,47 @@ func TestErasedMessages(t *testing.T) {
 		sub, logged := loggingSubscriber(t, leat, config)
 		messages, err := sub.Subscribe(t.Context(), "s")
 		require.NoError(t, err)
-		next(t, messages).Nack() // an ordinary message gets no advice
+		next(t, messages).Nack() // an ordinary message comes again
 		next(t, messages).Ack()
 		return messages, logged
 	}
 
-	t.Run("are skipped on request", func(t *testing.T) {
-		messages, logged := reachErased(t, pubsub.SubscriberConfig{Topics: topics, Group: "g", SkipErased: true, Unmarshaler: needsPayload{}})
+	requireLast := func(t *testing.T, messages <-chan *message.Message) {
 		last := next(t, messages)
 		last.Ack()
 		require.Equal(t, "bob", string(last.Payload))
+	}
+
+	t.Run("are skipped", func(t *testing.T) {
+		messages, logged := reachErased(t, pubsub.SubscriberConfig{Topics: topics, Group: "g", Unmarshaler: needsPayload{}})
+		requireLast(t, messages)
 		require.Zero(t, logged("erased"))
 	})
-	t.Run("come again after a nack", func(t *testing.T) {
-		messages, logged := reachErased(t, pubsub.SubscriberConfig{Topics: topics})
-		next(t, messages).Nack()
-		next(t, messages).Nack()
+	t.Run("come once on request", func(t *testing.T) {
+		messages, logged := reachErased(t, pubsub.SubscriberConfig{Topics: topics, DeliverErased: true})
 		erased := next(t, messages)
-		erased.Ack()
+		erased.Nack()
 		require.Contains(t, erased.Metadata, "leat-erased")
-		require.Equal(t, 1, logged("SkipErased"))
+		requireLast(t, messages)
 		require.Equal(t, 1, logged("offset:1"))
 	})
-	t.Run("are named if they cannot be unmarshaled", func(t *testing.T) {
-		messages, logged := reachErased(t, pubsub.SubscriberConfig{Topics: topics, Unmarshaler: needsPayload{}})
-		require.Nil(t, <-messages)
-		require.Equal(t, 1, logged("SkipErased"))
-		require.Equal(t, 1, logged("offset:1"))
+	t.Run("end the retries of a message", func(t *testing.T) {
+		sub, _ := loggingSubscriber(t, leat, pubsub.SubscriberConfig{Topics: topics, Group: "stuck", Concurrency: 2, Partitions: 1})
+		messages, err := sub.Subscribe(t.Context(), "stuck")
+		require.NoError(t, err)
+		var sent []domain.MessageID
+		for _, payload := range []string{"poison", "bob"} {
+			stored, err := leat.PublishValue(t.Context(), "stuck", "key", []byte(payload))
+			require.NoError(t, err)
+			sent = append(sent, stored.MessageID)
+		}
+		m := next(t, messages)
+		_, err = leat.Erase(t.Context(), api.EraseRequest{MessageIDs: sent[:1]}, nil)
+		require.NoError(t, err)
+		for ; string(m.Payload) == "poison"; m = next(t, messages) {
+			m.Nack()
+		}
+		m.Ack()
+		require.Equal(t, "bob", string(m.Payload))
 	})
 }

@@ -1,0 +1,107 @@
+package replication
+
+import (
+	"context"
+
+	"leat/eventstore"
+	"leat/eventstore/domain"
+	"leat/eventstore/streamlog"
+)
+
+// acceptErased notes that the subscriber replaces its buffered messages with those in StreamBatch.Erased.
+func (s *Subscription) acceptErased() { s.acceptsErased.Store(true) }
+
+// followErasures forgets what the subscription has read ahead if anything was erased since the last call. It returns the erased
+// messages that the reader of a point may still have in its buffer. With mustBeCurrent, it does not wait for the hub's next poll
+// to learn of an erasure.
+func (s *Subscription) followErasures(ctx context.Context, mustBeCurrent bool) (erased []*domain.StreamMessage, err error) {
+	if !mustBeCurrent && s.hub.erasureCount.Load() == s.erasureCount {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	if mustBeCurrent {
+		if err := s.hub.evictStaleMessages(ctx); err != nil {
+			return nil, eventstore.FromPg(err)
+		}
+	}
+	count := s.hub.erasureCount.Load()
+	if count != s.erasureCount {
+		s.page = nil
+		if erased, err = s.readErased(ctx); err != nil {
+			return nil, eventstore.FromPg(err)
+		}
+		s.erasureCount = count
+	}
+	return erased, nil
+}
+
+// erasedOffsetsSQL returns the ranges of erased messages among some runs of offsets. Given a point, it returns none unless that
+// was paused after a position.
+const erasedOffsetsSQL = `-- replication.erasedOffsets
+select lower(e.offsets), upper(e.offsets)
+from unnest((
+    select range_agg(int8range(m.stream_offset, m.stream_offset + 1))
+    from unnest($2::bigint[], $3::integer[]) r (first, size), leat_core.stream_contents($1, r.first, r.size) m
+    where m.payload is null and m.own_headers ? 'leat-erased'
+      and ($4::text = '' or exists (
+          select from leat_core.rare_events('{point.altered}', array[$1::integer], $5) p
+          where p.data ->> 'point' = $4 and p.data ->> 'paused' <> ''))
+)) e (offsets)`
+
+type offsetRange struct{ First, End domain.Offset }
+
+// readErased returns the erased ones among the unacked messages of a point's reader. A reader that cannot replace them has to drop
+// its whole buffer instead, which may repeat messages. So it is made to only if its point has been paused.
+func (s *Subscription) readErased(ctx context.Context) (erased []*domain.StreamMessage, err error) {
+	firsts, sizes := s.unackedRuns()
+	if s.membership == nil || len(firsts) == 0 {
+		return nil, nil
+	}
+	accepts, onlyIfPaused := s.acceptsErased.Load(), ""
+	if !accepts {
+		onlyIfPaused = s.membership.point
+	}
+	pool := s.hub.config.Pool
+	ranges, err := queryStructs[offsetRange](ctx, pool, erasedOffsetsSQL, s.stream.channel, firsts, sizes, onlyIfPaused, s.membership.memberNumber)
+	if err != nil {
+		return nil, err
+	}
+	if len(ranges) > 0 && !accepts {
+		return nil, domain.NewError(domain.PointMoved, "Messages that this reader of point %s has received were erased: discard them, and connect again.", s.membership.point)
+	}
+	for _, r := range ranges {
+		for cursor := (streamlog.Cursor{Channel: s.stream.channel, Next: r.First}); cursor.Next < r.End; {
+			page, err := readPage(ctx, pool, &cursor, r.End, maxBatchBytes)
+			if err != nil {
+				return nil, err
+			}
+			if len(page.Messages) == 0 { // they have left the log just now
+				break
+			}
+			erased = append(erased, page.Messages...)
+		}
+	}
+	return erased, nil
+}
+
+// unackedRuns returns the runs of offsets that were delivered and not acked.
+func (s *Subscription) unackedRuns() (firsts []int64, sizes []int32) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, sh := range s.partitions {
+		for _, run := range sh.unacked.runs {
+			firsts = append(firsts, int64(run.first))
+			sizes = append(sizes, int32(run.last-run.first+1))
+		}
+	}
+	return firsts, sizes
+}
+
+// wakeMembers makes the subscriptions of all members take their next step, even if their window is full.
+func (p *Points) wakeMembers() {
+	members, _ := p.activeAndLeavingMembers()
+	for _, m := range members {
+		signal(m.changes)
+	}
+}
