@@ -101,15 +101,15 @@ func isFileOrCertError(err error) bool {
 	return errors.As(err, new(*fs.PathError)) || errors.As(err, new(*tls.CertificateVerificationError))
 }
 
-// ErrHistoryTrimmed reports that retention has removed messages on which an update would depend.
-var ErrHistoryTrimmed = errors.New("retention has removed a part of the key's history")
+// ErrHistoryTrimmed reports that retention or an erasure has removed messages on which an update would depend.
+var ErrHistoryTrimmed = errors.New("retention or an erasure has removed a part of the key's history")
 
 // UpdateConfig configures UpdateWith. The zero value is valid.
 type UpdateConfig struct {
 	// Snapshot, if set, lets the update load only the messages after the snapshot's version. See LoadAfter. Each call of
 	// the callback gets a copy of its State, so a State that holds a reference needs WithClone.
 	Snapshot *Snapshot
-	// AllowTrimmed lets the update proceed even if retention has removed part of the key's history.
+	// AllowTrimmed lets the update proceed even if retention or an erasure has removed part of the key's history.
 	AllowTrimmed bool
 	// DedupID is an idempotency key for the whole update, and replaces the dedup IDs of its messages. Repeating the
 	// update within the stream's dedupWindow returns the first result, marked as Duplicate, without running the
@@ -195,7 +195,7 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 		if conflict != nil {
 			return api.PublishResult{}, conflict
 		}
-		if !config.AllowTrimmed && slices.ContainsFunc(history.Gaps, isRetentionGap) {
+		if !config.AllowTrimmed && history.isIncomplete() {
 			return api.PublishResult{}, fmt.Errorf("update %q in %s: %w", key, stream, ErrHistoryTrimmed)
 		}
 		messages, err := decide(config.isolate(history))

@@ -145,7 +145,7 @@ func (c *EntityCache[S]) tryRemembered(ctx context.Context, e entity[S], config 
 	return result, !outdated && !repeated, err
 }
 
-// loaded moves an entity to a loaded history. A trimmed one is not kept: later updates have to see its gap.
+// loaded moves an entity to a loaded history. An incomplete one is not kept: later updates have to see its gap.
 func (c *EntityCache[S]) loaded(e *entity[S], h KeyHistory) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -162,7 +162,7 @@ func (c *EntityCache[S]) loaded(e *entity[S], h KeyHistory) {
 	if c.config.Snapshots.isDue(e.unsaved) { // this update stores one
 		e.unsaved = 0
 	}
-	if slices.ContainsFunc(h.Gaps, isRetentionGap) {
+	if h.isIncomplete() {
 		e.basis = ""
 	}
 }

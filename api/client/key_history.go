@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"net/url"
+	"slices"
 	"strconv"
 
 	"leat/api"
@@ -70,6 +71,7 @@ func (c *Client) loadKeyPages(ctx context.Context, stream, key string, version i
 		default:
 			all.Version = page.Version
 			all.BeforeGap = page.BeforeGap
+			all.PartlyErased = all.PartlyErased || page.PartlyErased
 			all.Next = page.Next
 			all.Messages = append(all.Messages, page.Messages...)
 			all.Gaps = append(all.Gaps, page.Gaps...)
@@ -94,4 +96,7 @@ func (c *Client) loadKeyAfterSnapshot(ctx context.Context, stream, key string, s
 	return KeyHistory{page, snapshot}, err
 }
 
-func isRetentionGap(g api.KeyGap) bool { return g.Cause == domain.GapRetention }
+// isIncomplete reports whether retention or an erasure has removed events on which the key's state depends.
+func (h KeyHistory) isIncomplete() bool {
+	return h.PartlyErased || slices.ContainsFunc(h.Gaps, func(g api.KeyGap) bool { return g.Cause == domain.GapRetention })
+}

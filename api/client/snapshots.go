@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"reflect"
-	"slices"
 	"time"
 
 	"leat/api"
@@ -144,8 +143,8 @@ func updateState[S any](
 		if err != nil {
 			return nil, err
 		}
-		// A snapshot of a trimmed history would hide the gap from later updates.
-		if (misfit != nil || snapshots.isDue(len(h.Messages))) && !slices.ContainsFunc(h.Gaps, isRetentionGap) {
+		// A snapshot of an incomplete history would hide the gap from later updates.
+		if (misfit != nil || snapshots.isDue(len(h.Messages))) && !h.isIncomplete() {
 			fresh, unstored = encodeSnapshot(storedSnapshot[S]{h.Version, state, h.Basis})
 		}
 		return decide(h, state, fold)

@@ -72,11 +72,10 @@ func (m *Message) basisArray() string {
 	return ""
 }
 
-// snapshot reads a snapshot as the clients store it: with an expected version, and with the basis as the payload's last member.
-// So other messages need not be parsed.
+// snapshot reads a snapshot that is stored with an expected version, as those of the clients are. It parses only a payload that
+// may have the member basis, or Basis.
 func (m *Message) snapshot() (_ erasure.Snapshot, ok bool) {
-	const maxBasisMember = 80
-	if m.ExpectedVersion == nil || !bytes.Contains(m.Payload[max(len(m.Payload)-maxBasisMember, 0):], []byte(`asis"`)) {
+	if m.ExpectedVersion == nil || !bytes.Contains(m.Payload, []byte(`asis"`)) {
 		return erasure.Snapshot{}, false
 	}
 	return erasure.ParseSnapshot(m.Payload)

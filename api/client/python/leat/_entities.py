@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from leat._clones import require_clone
-from leat._history import History
+from leat._history import History, is_incomplete
 from leat._message import Message
 from leat._payload import is_json, parse
 from leat._snapshots import Snapshots, fold_new
@@ -141,10 +141,10 @@ class Caching:
         return replace(history, state=state)
 
     def _keep(self, entity: Entity, history: History) -> History:
-        """Keeps a copy that decide cannot change. A trimmed history is not kept: later updates have to see its gap."""
+        """Keeps a copy that decide cannot change. Later updates have to load an incomplete history again."""
         history = replace(history, messages=[], snapshot=None)
         self.state = self.cache._copy(history.state)
-        if history.basis and all(gap["cause"] != "retention" for gap in history.gaps):
+        if history.basis and not is_incomplete(history):
             kept = replace(history, state=self.state, gaps=[gap.copy() for gap in history.gaps], messages=[])
             self.entity = replace(entity, history=kept)
         return history

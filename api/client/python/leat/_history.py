@@ -55,6 +55,13 @@ class History:
     """in an update with snapshots: the state of the key after all its messages"""
     before_gap: bool = False
     """whether the key may have had later versions, because a gap in the log follows its last message"""
+    partly_erased: bool = False
+    """whether some events of the key were erased. A key that was erased whole begins anew"""
+
+
+def is_incomplete(history: History) -> bool:
+    """Returns whether retention or an erasure has removed events on which the key's state depends."""
+    return history.partly_erased or any(gap["cause"] == "retention" for gap in history.gaps)
 
 
 def key_of(key: object) -> str:
@@ -125,13 +132,15 @@ async def load_pages(
         page: KeyPage = await client._fetch("GET", "/v1/streams/{name}/keys/-", query, None, 300, "messages")
         if start == version:
             first, basis, valid = page["first"], page.get("basis"), snapshot if page.get("snapshotValid") else None
+            erased = False
         elif not page["first"] <= start <= page["version"]:  # retention or erasure invalidated the earlier pages
             start, messages, gaps = version, [], []
             continue
         gaps += page.get("gaps") or ()
+        erased |= page.get("partlyErased", False)
         messages += (read_event(fields, client._log) for fields in page["messages"])
         if "next" not in page or "appended" in page:
             before_gap = page.get("beforeGap", False)
-            history = History(page["version"], first, messages, gaps, valid, basis, before_gap=before_gap)
+            history = History(page["version"], first, messages, gaps, valid, basis, None, before_gap, erased)
             return history, list(page.get("appended") or ())
         start = page["next"]

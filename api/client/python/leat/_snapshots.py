@@ -12,7 +12,7 @@ from typing import Any
 
 from leat._decoders import Decoder, converter
 from leat._errors import Error, Nack, reason
-from leat._history import History, Snapshot
+from leat._history import History, Snapshot, is_incomplete
 from leat._message import Message
 from leat._payload import PayloadError, decode, dumps
 from leat._time_limit import TimeLimit
@@ -128,8 +128,8 @@ class Folding:
         self.after_snapshot, self.events = history.snapshot is not None, [*history.messages]
         state = self._fold(history.messages)
         due = self.misfit or len(history.messages) >= self.snapshots.every
-        # A snapshot of a trimmed history would hide the gap from later updates.
-        if due and all(gap["cause"] != "retention" for gap in history.gaps):
+        # A snapshot of an incomplete history would hide the gap from later updates.
+        if due and not is_incomplete(history):
             try:
                 text = dumps(Snapshot(history.version, state, history.basis)).encode()
                 if not survives(state, self._decode(json.loads(text)["state"])):

@@ -126,7 +126,7 @@ def a_snapshot_saves_loading_until_an_erasure(s: Stage) -> None:
         s,
         {"method": "update", "key": "ann", "snapshot": {"version": 2, "state": 30}, "events": [DEPOSIT]},
         {"method": "update", "key": "ann", "snapshot": {"version": 5, "state": 99}},
-        {"method": "update", "key": "bob", "snapshot": {"version": 2, "state": 30}},
+        {"method": "update", "key": "bob", "snapshot": {"version": 2, "state": 30}, "allowTrimmed": True},
     )
     assert (valid["state"], valid["events"], valid["stored"]) == (30, [[3, 30, None]], [4])
     assert (ahead["state"], len(ahead["events"])) == (None, 4)
@@ -137,7 +137,8 @@ def a_snapshot_saves_loading_until_an_erasure(s: Stage) -> None:
 def a_basis_tells_old_snapshots_from_new_ones(s: Stage) -> None:
     def states(*bases: str | None) -> tuple[list[Any], str]:
         snapshots = [{"version": 3, "state": "s", "basis": basis} for basis in bases]
-        seen = calls(s, *({"method": "update", "key": "ann", "snapshot": snapshot} for snapshot in snapshots))
+        update = {"method": "update", "key": "ann", "allowTrimmed": True}
+        seen = calls(s, *(update | {"snapshot": snapshot} for snapshot in snapshots))
         return [(call["state"], len(call["events"])) for call in seen], seen[0]["basis"]
 
     s.declare("stream", versioned=True)
@@ -191,7 +192,7 @@ def a_trimmed_history_is_not_decided_on(s: Stage) -> None:
         update,
         update | {"allowTrimmed": True},
         {"method": "load", "key": "ann", "from": 3},
-        update | {"snapshot": {"version": 1005, "state": "valid"}},
+        update | {"snapshot": {"version": 1005, "state": "valid"}, "allowTrimmed": True},
         update | {"snapshot": {"version": 1003, "state": "outdated"}},
     )
     refused, allowed, loaded, valid, outdated = calls(s, *made)
@@ -232,10 +233,12 @@ def an_update_keeps_its_own_snapshots(s: Stage) -> None:
     assert folds(1, 2, 3, 4) == [([], 0), ([1], 1), ([1, 2], 2), ([1, 2, 3], 1)]
     _, snapshot = s.api.load(s.channel + ".snapshots", "ann").messages
     assert snapshot.payload == {"version": 2, "state": [1, 2], "basis": snapshot.payload["basis"]}
-    erase(s, s.api.load(s.channel, "ann").messages[0].fields)
     with proxy(s.broker, refuse_snapshots) as url:
-        assert folds(5, url=url) == [([2, 3, 4], 3)]
-    assert folds(6, 7) == [([2, 3, 4, 5], 4), ([2, 3, 4, 5, 6], 1)]
+        assert folds(5, url=url) == [([1, 2, 3, 4], 2)]
+    assert folds(6, 7) == [([1, 2, 3, 4, 5], 3), ([1, 2, 3, 4, 5, 6], 1)]
+    erase(s, s.api.load(s.channel, "ann").messages[2].fields)
+    assert s.api.load(s.channel + ".snapshots", "ann").messages[-1].payload == snapshot.payload
+    assert folds(8) == ["history_trimmed"]
 
 
 def an_update_notices_an_erasure_after_its_load(s: Stage) -> None:
@@ -245,10 +248,48 @@ def an_update_notices_an_erasure_after_its_load(s: Stage) -> None:
         return forward()
 
     s.declare("stream", versioned=True)
-    doomed = s.api.append(s.channel, "ann", 100, 1, expected_version=0)[:1]
+    doomed = [s.api.append(s.channel, key, 100, 1, expected_version=0)[0] for key in ("bob", "ann")]
+    update = {"method": "update", "events": [DEPOSIT]}
     with proxy(s.broker, erase_first) as url:
-        [seen] = calls(s, {"method": "update", "key": "ann", "events": [DEPOSIT]}, url=url)
-    assert (seen["events"], seen["stored"]) == ([[2, 1, None]], [3])
+        refused, allowed = calls(s, update | {"key": "ann"}, update | {"key": "bob", "allowTrimmed": True}, url=url)
+    assert refused["error"] == "history_trimmed" and s.api.load(s.channel, "ann").version == 2
+    assert (allowed["events"], allowed["stored"]) == ([[2, 1, None]], [3])
+
+
+def a_partly_erased_history_is_not_decided_on(s: Stage) -> None:
+    s.declare("stream", versioned=True)
+    s.api.declare(s.channel + ".snapshots", kind="stream", policy={"versioned": True})
+    erase(s, s.api.append(s.channel, "ann", 100, -70, 5, expected_version=0)[1])
+    snapshot = {"version": 3, "state": 105, "basis": s.api.load(s.channel, "ann").basis}  # lacks the erased event
+    update = {"method": "update", "key": "ann", "events": [DEPOSIT]}
+    fold = {"method": "fold", "key": "ann", "every": 1, "events": [{"payload": 1}]}
+    load = {"method": "load", "key": "ann", "from": 1}
+    *refused, loaded, allowed = calls(
+        s, update, update | {"snapshot": snapshot}, fold, book(1), load, update | {"allowTrimmed": True}
+    )
+    assert [call["error"] for call in refused] == ["history_trimmed"] * 4
+    assert (len(loaded["events"]), len(allowed["events"]), allowed["stored"]) == (2, 2, [4])
+
+    s.api.call("POST", "/v1/erase", {"channel": s.channel, "routingKey": "ann"})
+    anew = calls(s, fold, fold, fold, book(1), book(1), update)
+    assert [call["stored"] for call in anew] == [[6], [7], [8], [9], [10], [11]]
+    erase(s, s.api.load(s.channel, "ann").messages[0].fields)
+    assert [call["error"] for call in calls(s, update, fold)] == ["history_trimmed"] * 2
+
+
+def a_snapshot_from_before_an_erasure_is_not_stored(s: Stage) -> None:
+    def erase_first(request: str, forward: Forward) -> tuple[int, Any]:
+        if request.startswith("POST") and ".snapshots" in request:
+            erase(s, doomed)
+        return forward()
+
+    s.declare("stream", versioned=True)
+    s.api.declare(s.channel + ".snapshots", kind="stream", policy={"versioned": True})
+    doomed, _ = s.api.append(s.channel, "ann", 100, 1, expected_version=0)
+    with proxy(s.broker, erase_first) as url:
+        [seen] = calls(s, {"method": "fold", "key": "ann", "every": 2, "events": [{"payload": 1}]}, url=url)
+    assert seen["stored"] == [3] and s.api.load(s.channel, "ann").partly_erased
+    assert s.api.load(s.channel + ".snapshots", "ann").version == 0
 
 
 def each_attempt_gets_the_saved_state(s: Stage) -> None:
@@ -317,7 +358,7 @@ def a_cache_notices_a_changed_history(s: Stage) -> None:
     changes = {3: lambda: erase(s, s.api.load(s.channel, "ann").messages[0].fields), 7: recreate}
     seen, requests = cached(s, book(100), book(1), book(-70), book(100, "bob"), book(-70, "bob"), before=changes)
     assert requests == "LA A xL LA xL".replace(" ", "")
-    assert (seen[2]["states"], seen[2]["error"]) == ([[100, 1], [1]], "overdrawn")
+    assert (seen[2]["states"], seen[2]["error"]) == ([[100, 1]], "history_trimmed")
     assert (seen[4]["states"], seen[4]["error"]) == ([[100], [2]], "overdrawn")
 
 
@@ -436,6 +477,8 @@ SCENARIOS = [
     a_snapshot_may_cover_what_was_trimmed,
     an_update_keeps_its_own_snapshots,
     an_update_notices_an_erasure_after_its_load,
+    a_partly_erased_history_is_not_decided_on,
+    a_snapshot_from_before_an_erasure_is_not_stored,
     each_attempt_gets_the_saved_state,
     a_cache_saves_the_loads,
     a_cached_refusal_is_checked,

@@ -2,7 +2,7 @@
 
 import { requireClone } from './clone.js'
 import { milliseconds } from './duration.js'
-import type { History } from './history.js'
+import { type History, isIncomplete } from './history.js'
 import { parseMessages } from './json.js'
 import { isJson, received, toBase64 } from './payload.js'
 import { foldNew, type Snapshots } from './snapshots.js'
@@ -151,14 +151,14 @@ export class Caching<T, S> {
     return messages.reduce((state, event) => step(state, event), start)
   }
 
-  /** Keeps a copy that decide cannot change. A trimmed history is not kept: later updates have to see its gap. */
+  /** Keeps a copy that decide cannot change. An incomplete history is not kept: later updates have to see its gap. */
   private keep(entity: Entity<T, S>): History<T> & { state: S } {
-    const { version, first, gaps, basis, beforeGap } = entity.history
-    const history = { version, first, basis, messages: [], ...(gaps && { gaps }), ...(beforeGap && { beforeGap }) }
+    const { version, first, gaps, basis, beforeGap, partlyErased } = entity.history
+    const history = { version, first, basis, messages: [], ...(gaps && { gaps }), ...(beforeGap && { beforeGap }), ...(partlyErased && { partlyErased }) }
     const state = this.copy(entity.state)
     const copy = { state, history: { ...history, messages: [], ...(gaps && { gaps: gaps.map((gap) => ({ ...gap })) }) } }
     this.state = state
-    this.entity = basis && !gaps?.some(({ cause }) => cause === 'retention') ? { ...entity, ...copy } : undefined
+    this.entity = basis && !isIncomplete(history) ? { ...entity, ...copy } : undefined
     return { ...history, state: entity.state }
   }
 

@@ -42,6 +42,8 @@ export interface History<T = unknown> {
   basis?: string
   /** True if the key may have had later versions, because a gap in the log follows its last message. Otherwise absent. */
   beforeGap?: boolean
+  /** True if some events of the key were erased. Otherwise absent. A key that was erased whole begins anew. */
+  partlyErased?: boolean
 }
 
 /** A history that may begin with a snapshot. */
@@ -53,6 +55,11 @@ export interface HistoryAfter<T = unknown, S = unknown> extends History<T> {
 type Gap = Schemas['KeyGap']
 
 type Loaded<T, S> = HistoryAfter<T, S> & { appended?: Published[] }
+
+/** Whether retention or an erasure has removed events on which the key's state depends. */
+export function isIncomplete({ partlyErased, gaps = [] }: Pick<History, 'partlyErased' | 'gaps'>): boolean {
+  return partlyErased || gaps.some(({ cause }) => cause === 'retention')
+}
 
 /** Refuses a missing key, which a URL and a JSON body would turn into two different ones. */
 export function checkKey(key: unknown): void {
@@ -103,6 +110,9 @@ export async function loadFrom<T, S = unknown>(
     history.messages.push(...page.messages.map((wire) => received<T, Schemas['StreamMessage']>(wire, client.options.bigints)))
     if (page.gaps?.length) {
       history.gaps = (history.gaps ?? []).concat(page.gaps)
+    }
+    if (page.partlyErased) {
+      history.partlyErased = true
     }
     if (page.next === undefined) {
       if (!snapshot && !history.gaps && history.messages.length <= history.version - Math.max(version, 1)) {
