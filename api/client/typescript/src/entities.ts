@@ -154,7 +154,15 @@ export class Caching<T, S> {
   /** Keeps a copy that decide cannot change. An incomplete history is not kept: later updates have to see its gap. */
   private keep(entity: Entity<T, S>): History<T> & { state: S } {
     const { version, first, gaps, basis, beforeGap, partlyErased } = entity.history
-    const history = { version, first, basis, messages: [], ...(gaps && { gaps }), ...(beforeGap && { beforeGap }), ...(partlyErased && { partlyErased }) }
+    const history = {
+      version,
+      first,
+      basis,
+      messages: [],
+      ...(gaps && { gaps }),
+      ...(beforeGap && { beforeGap }),
+      ...(partlyErased && { partlyErased }),
+    }
     const state = this.copy(entity.state)
     const copy = { state, history: { ...history, messages: [], ...(gaps && { gaps: gaps.map((gap) => ({ ...gap })) }) } }
     this.state = state

@@ -3,7 +3,7 @@
 import { type Decode, PayloadError } from './decode.js'
 import { LeatError } from './error.js'
 import { describe, Nack } from './failure.js'
-import type { History, HistoryAfter, Snapshot } from './history.js'
+import { type History, type HistoryAfter, isIncomplete, type Snapshot } from './history.js'
 import { parse, stringify } from './json.js'
 import { opened, received } from './payload.js'
 import type { TimeLimit } from './time_limit.js'
@@ -84,13 +84,14 @@ export class Folding<T, S> {
   }
 
   /** Returns the state of a history. It encodes a new snapshot now, before decide can change the state. */
-  fold({ snapshot, messages, gaps = [], version, basis }: HistoryAfter<T, S>): S {
+  fold(history: HistoryAfter<T, S>): S {
+    const { snapshot, messages, version, basis } = history
     const { initial, every = 100 } = this.snapshots
     this.fresh = undefined // that of an earlier attempt may have data that has been erased since
     this.folded = { start: snapshot ? snapshot.state : initial, events: [...messages] }
     const state = this.stateAfter(messages)
-    // A snapshot of a trimmed history would hide the gap from later updates.
-    if ((this.misfit || messages.length >= every) && gaps.every(({ cause }) => cause !== 'retention')) {
+    // A snapshot of an incomplete history would hide the gap from later updates.
+    if ((this.misfit || messages.length >= every) && !isIncomplete(history)) {
       try {
         if (!survives(state, parse(stringify(state, true), this.client.options.bigints))) {
           throw new TypeError('The state is not the same after encoding it as JSON.')
