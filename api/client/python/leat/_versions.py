@@ -13,7 +13,7 @@ from leat._clones import isolated, require_clone
 from leat._decoders import Decoder, decoding
 from leat._entities import Caching, EntityCache, events_in, provisional_results
 from leat._errors import Error, Nack
-from leat._history import EventData, Snapshot, decode_event, key_of, load_after, load_from
+from leat._history import EventData, Snapshot, decode_event, is_incomplete, key_of, load_after, load_from
 from leat._history import History as History
 from leat._message import Message, dumps, pauses
 from leat._payload import PayloadError, encode
@@ -239,7 +239,8 @@ class EventStore(Transport):
             latest snapshot, and stores new snapshots. If it cannot, it logs that, and the update still succeeds.
         :param snapshot: one that you keep yourself, instead of snapshots; see load. Each call of decide gets a
             copy of its state, which clone makes.
-        :param allow_trimmed: decide also if retention has removed messages. Otherwise that raises history_trimmed.
+        :param allow_trimmed: decide also if retention or an erasure has removed a part of the history. Otherwise that
+            raises history_trimmed.
         :param dedup_id: names the command, so that it is stored once within the dedupWindow of the stream. Repeating
             it returns the first result, marked as duplicate, without calling decide, except on a cached state.
         :param caused_by: see publish.
@@ -344,8 +345,9 @@ class EventStore(Transport):
                 return appended
             if conflict:
                 raise conflict
-            if not allow_trimmed and any(gap["cause"] == "retention" for gap in history.gaps):
-                raise Error("history_trimmed", f"retention has removed a part of the history of {key} in {stream}")
+            if not allow_trimmed and is_incomplete(history):
+                cause = "an erasure" if history.partly_erased else "retention"
+                raise Error("history_trimmed", f"{cause} has removed a part of the history of {key} in {stream}")
             payloads = await self._decide(partial(decide, history))
             if not isinstance(payloads, list | tuple):
                 raise TypeError("decide must return a list of payloads")

@@ -5,7 +5,16 @@ import { milliseconds } from './duration.js'
 import { Caching, type EntityCache, eventsIn, provisionalResults } from './entities.js'
 import { LeatError } from './error.js'
 import { Nack } from './failure.js'
-import { checkKey, EventData, type History, type HistoryAfter, loadAfter, loadFrom, type Snapshot } from './history.js'
+import {
+  checkKey,
+  EventData,
+  type History,
+  type HistoryAfter,
+  isIncomplete,
+  loadAfter,
+  loadFrom,
+  type Snapshot,
+} from './history.js'
 import { stringify } from './json.js'
 import { pauses, sleep } from './pauses.js'
 import { type ContentOptions, messageJson } from './payload.js'
@@ -50,7 +59,7 @@ export interface UpdateOptions<S = unknown> extends Pick<LoadOptions<S>, 'snapsh
    * required unless the state is a primitive, such as a number or a string.
    */
   clone?(state: S): S
-  /** Decides also if retention has removed messages. Otherwise that throws history_trimmed. */
+  /** Decides also if retention or an erasure has removed a part of the history. Otherwise that throws history_trimmed. */
   allowTrimmed?: boolean
   /**
    * Names the command, so that it is stored once within the dedupWindow of the stream. Repeating it returns the first result,
@@ -320,8 +329,9 @@ export class EventStore extends Transport {
       if (conflict) {
         throw conflict
       }
-      if (!allowTrimmed && history.gaps?.some(({ cause }) => cause === 'retention')) {
-        throw new LeatError('history_trimmed', `Retention has removed a part of the history of ${key} in ${stream}.`)
+      if (!allowTrimmed && isIncomplete(history)) {
+        const cause = history.partlyErased ? 'An erasure' : 'Retention'
+        throw new LeatError('history_trimmed', `${cause} has removed a part of the history of ${key} in ${stream}.`)
       }
       const { version, basis } = history
       const payloads = await decide(history)
