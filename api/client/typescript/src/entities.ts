@@ -4,7 +4,7 @@ import { requireClone } from './clone.js'
 import { milliseconds } from './duration.js'
 import { type History, isIncomplete } from './history.js'
 import { parseMessages } from './json.js'
-import { isJson, received, toBase64 } from './payload.js'
+import { isJson, received } from './payload.js'
 import { foldNew, type Snapshots } from './snapshots.js'
 import type { Transport } from './transport.js'
 import type { Published, Schemas } from './types.js'
@@ -217,7 +217,7 @@ export function eventsIn<T>(request: string, bigints: boolean | undefined, store
     const contentType = sent.contentType || (sent.payloadBase64 === undefined ? 'application/json' : 'application/octet-stream')
     // Under another content type, the broker returns the text of a JSON value as bytes.
     const payloadBase64 =
-      sent.payloadBase64 ?? (isJson(contentType) ? undefined : toBase64(new TextEncoder().encode(`${payload}`)))
+      sent.payloadBase64 ?? (isJson(contentType) ? undefined : new TextEncoder().encode(`${payload}`).toBase64())
     const content = { routingKey, payload, payloadBase64, contentType, headers, ...(causedBy?.length && { causedBy }) }
     return received({ offset, messageId, originMessageId, version, publishedAt, ...content } as Schemas['StreamMessage'], bigints)
   })

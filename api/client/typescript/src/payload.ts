@@ -116,7 +116,3 @@ function decode(bytes: Uint8Array, contentType: string | undefined, headers: obj
     return bytes // the payload does not match its content type
   }
 }
-
-export function toBase64(bytes: Uint8Array): string {
-  return bytes.toBase64()
-}

@@ -5,7 +5,7 @@ import { adapt } from './adapters/index.js'
 import type { PublishOptions } from './client.js'
 import { stringify } from './json.js'
 import { type Warn, watchedSql } from './long_waits.js'
-import { encode, toBase64 } from './payload.js'
+import { encode } from './payload.js'
 import { expectName } from './transaction.js'
 
 // The id comes as text, because the application may have changed how the driver parses a bigint. leat.publish takes the client's
@@ -41,7 +41,7 @@ export async function publishTx(
   const content = encoded instanceof Promise ? await encoded : encoded // during an await, the caller could change the payload
   const rows = await sql(statement, [
     channel,
-    content.payloadBase64 ?? toBase64(new TextEncoder().encode(stringify(content.payload))),
+    content.payloadBase64 ?? new TextEncoder().encode(stringify(content.payload)).toBase64(),
     key ?? '',
     stringify(content.headers ?? {}),
     content.contentType || (content.payloadBase64 === undefined ? 'application/json' : 'application/octet-stream'),
