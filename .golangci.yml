@@ -146,6 +146,40 @@ linters:
         linters:
           - revive
         text: that stutters # package commands exports these names
+      # These files spell out embedded structs in their literals, as Go required before 1.27. Add no others.
+      - path: "^(\
+          api/access/rights|\
+          api/amqp/(consume|deliver|exchanges|get|requeue_series_test|stream)|\
+          api/client/queue|\
+          api/client/internal/driver/(handlers|main)|\
+          api/client/internal/integration/(auto_cause_test|client_test)|\
+          api/client/leattest/leattest|\
+          api/http/gauges_internal_test|\
+          api/pubsub/internal/integration/pubsub_test|\
+          api/ws/(consume|working)|\
+          cmd/leat/internal/cli/(dead_letters|erase_archive_test|error_queues|purge)|\
+          cmd/leat/internal/compare/distance_linux_test|\
+          cmd/leat/internal/system/torture_transactions_test|\
+          commands/(consume_test|limit_test|queue_settings_test|recall_test|recover_test|send_back_test|stream_test)|\
+          commands/internal/deliver/ack_blocked|\
+          commands/internal/publish/columns|\
+          commands/rabbitmq/vhost_test|\
+          eventstore/prove_archive|\
+          eventstore/archive/(index_test|roundtrip_test)|\
+          eventstore/archive/internal/layout/parts|\
+          eventstore/internal/tree/segment|\
+          migrations/plan_test|\
+          queries/(as_of_test|broker_test|queries_test|recall_model_test|reconcile_test|setup_test)|\
+          queries/internal/history/chunk|\
+          queries/internal/reconcile/archive|\
+          queries/internal/record/event|\
+          queries/internal/revisions/archive|\
+          queries/internal/trace/(family|flow_walk)|\
+          replication/notifier_test\
+          )\\.go$"
+        linters:
+          - modernize
+        text: ^embedlit
       - path: codec/methods\.go$
         linters:
           - revive

@@ -2,7 +2,6 @@ package amqp
 
 import (
 	"encoding/json"
-	"encoding/json/jsontext"
 	"math"
 	"slices"
 	"testing"
@@ -34,7 +33,7 @@ func TestPropertiesRoundTrip(t *testing.T) {
 		require.NoError(t, err)
 		m, err := messageFromProperties(&p, nil, "")
 		require.NoError(t, err)
-		require.True(t, m.Headers == nil || jsontext.Value(m.Headers).IsValid(), "%s", m.Headers)
+		require.True(t, m.Headers == nil || m.Headers.IsValid(), "%s", m.Headers)
 		got, err := new(connection).encodeProperties(&outgoingMessage{contentType: m.ContentType, headers: m.Headers})
 		require.NoError(t, err)
 		require.Equal(t, sent, got)

@@ -18,7 +18,8 @@ func TestOnlyAStateWithAReferenceNeedsAClone(t *testing.T) {
 		opened [2]date
 		closed sql.NullTime
 	}
-	for _, state := range []any{1, 0.5, true, "open", time.Now(), time.Second, account{}, struct{}{}} {
+	opened := account{owner: "Ada", opened: [2]date{}, closed: sql.NullTime{}}
+	for _, state := range []any{1, 0.5, true, "open", time.Now(), time.Second, opened, struct{}{}} {
 		require.False(t, holdsReference(reflect.TypeOf(state)), "%T", state)
 	}
 	for _, state := range []any{&account{}, []byte{}, map[int]int{}, big.Int{}, [1]struct{ reason error }{}, time.Now, make(chan int)} {
