@@ -28,7 +28,7 @@
 //	leat:NAME   origin:17, copy:17   whether the row 17 was written for the original in its queue, for another message, or both
 //
 // The primary key lets only one log claim the row adopted. Both rows of the first log are dated 9999, so that pruning never
-// removes them. A row 17 with neither id:17 nor key:17 stands for both, and pruning keeps it as long as it keeps either.
+// removes them. A row 17 with neither id:17 nor key:17 stands for both. Pruning keeps a row as long as it keeps any of its notes.
 //
 // key.go, _inbox_key.py and inbox_key.ts derive a message's key. The digest of a failure covers the point that has parked it,
 // and those elements of leat-deaths that are older than its first death in this channel. So it stays the same when the message

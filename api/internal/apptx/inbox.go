@@ -116,15 +116,16 @@ func (b *Inbox) checkReadable(ctx context.Context, q Query) error {
 	return err
 }
 
-// Prune forgets the entries that are older than age, and returns their number. It keeps a number that a message ID and a
-// business key share until both are that old.
+// Prune forgets the entries that are older than age, and returns their number. It keeps a row until its notes are that old
+// too, because each may stand for a later message. Rows and notes have one cutoff, because a row means more without its note.
 func (b *Inbox) Prune(ctx context.Context, db DB, age time.Duration) (count int64, err error) {
 	_, err = Run(ctx, db, func(tx *Tx) error {
 		return tx.Row(ctx, `-- inbox.prune
-			with notes as (delete from `+b.table+` where consumer = $2 and at < clock_timestamp() - $3::text::interval),
-			pruned as (delete from `+b.table+` entry where consumer = $1 and at < clock_timestamp() - $3::text::interval and not exists (
-				select from `+b.table+` tag where tag.consumer = $2 and tag.message in ('id:' || entry.message, 'key:' || entry.message)
-				  and tag.at >= clock_timestamp() - $3::text::interval) returning 1)
+			with notes as (delete from `+b.table+` where consumer = $2 and at < statement_timestamp() - $3::text::interval),
+			pruned as (delete from `+b.table+` entry where consumer = $1 and at < statement_timestamp() - $3::text::interval and not exists (
+				select from `+b.table+` note where note.consumer = $2 and note.at >= statement_timestamp() - $3::text::interval
+				  and note.message in ('id:' || entry.message, 'key:' || entry.message, 'origin:' || entry.message, 'copy:' || entry.message)
+			) returning 1)
 			select count(*) from pruned`, b.consumer, b.bookkeepingConsumer, fmt.Sprintf("%d microseconds", age.Microseconds())).Scan(&count)
 	})
 	if err != nil {

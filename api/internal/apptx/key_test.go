@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
@@ -94,4 +95,25 @@ func TestMessageKeys(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestPruningKeepsTheRowOfALaterOriginal(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	box, pool := newInbox(t, "read committed", nil)
+	once := func(m handled.Message) bool {
+		first, err := apptx.Once(ctx, box, apptx.Pgx(pool), apptx.MessageEntry(apptx.MessageID, m).WithOrigin(), func(pgx.Tx) error { return nil })
+		require.NoError(t, err)
+		return first
+	}
+	original := handled.Message{Log: "a", ID: 1, Origin: 1, Channel: "orders"}
+	require.True(t, once(copyIn("a", 2)))
+	_, err := pool.Exec(ctx, "update public.inbox set at = at - interval '2 days'")
+	require.NoError(t, err)
+	require.True(t, once(original))
+
+	_, err = box.Prune(ctx, apptx.Pgx(pool), 24*time.Hour)
+	require.NoError(t, err)
+	require.False(t, once(original))
+	require.True(t, once(copyIn("b", 3)))
 }

@@ -40,13 +40,13 @@ HAS_NOTE = "select 1 from {0} where consumer = %(notes)s and message = %(note)s"
 ADD_NOTE = """with note as (insert into {0} (consumer, message) values (%(notes)s, %(note)s)
     on conflict do nothing returning 1) select 1 from note"""
 PRUNE = """with pruned as (delete from {0} entry where consumer in (%(consumer)s, %(notes)s)
-        and at < clock_timestamp() - make_interval(secs => %(age)s) and not exists (
-            select from {0} tag where tag.consumer = %(notes)s
-              and tag.message in ('id:' || entry.message, 'key:' || entry.message)
-              and tag.at >= clock_timestamp() - make_interval(secs => %(age)s))
+        and at < statement_timestamp() - make_interval(secs => %(age)s) and not exists (
+            select from {0} note where note.consumer = %(notes)s and note.message in (
+                'id:' || entry.message, 'key:' || entry.message, 'origin:' || entry.message, 'copy:' || entry.message)
+              and note.at >= statement_timestamp() - make_interval(secs => %(age)s))
         returning consumer)
     select count(*) from pruned where consumer = %(consumer)s"""
-"""keeps a number that a message's id and a business key share until both are old"""
+"""keeps a row until its notes are old too. Both have one cutoff, because a row means more without its note"""
 SERIALIZATION_FAILURE = "40001"
 UNDEFINED_TABLE = "42P01"
 

@@ -12,6 +12,7 @@ import socket
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from threading import Event, Thread
 from typing import Any
@@ -247,6 +248,13 @@ def test_an_inbox_refuses_what_would_lose_an_effect(broker: Broker, name: str) -
         db.execute("update public.leat_inbox set at = at - interval '2 days' where message like '%17'")
         assert inbox.once(db, "17", print)
         assert inbox.prune(db, "1d") == 0 and not inbox.once(db, "17", print), "the key is younger than the message"
+
+        fields = {"messageId": 18, "routingKey": "", "payload": 1}
+        in_stream, in_queue = replace(leat.Message.of(fields), stream="s"), leat.Message.of(fields | {"receipt": "r"})
+        assert inbox.once(db, in_stream, print)
+        db.execute("update public.leat_inbox set at = at - interval '2 days' where message like '%18'")
+        assert inbox.once(db, in_queue, print)
+        assert inbox.prune(db, "1d") == 0 and not inbox.once(db, in_queue, print), "a later message shares the row"
 
         api.declare("poll")
         assert api.call("GET", "/v1/channels/poll")["name"] == "poll"

@@ -135,12 +135,12 @@ export class Inbox {
   /** Forgets the ids that are older than age, such as '7 days', which must exceed any time between two deliveries. */
   async prune(database: Database | Orm, age: string): Promise<number> {
     expect('age', age, 'string')
-    const cutoff = 'clock_timestamp() - $3::interval'
-    // Keep a number that a message's id and a business key share until both are old.
+    const cutoff = 'statement_timestamp() - $3::interval'
+    // Keep a row until its notes are old too. Both have one cutoff, because a row means more without its note.
     const prune = `with notes as (delete from ${this.table} where consumer = $2 and at < ${cutoff}),
       pruned as (delete from ${this.table} entry where consumer = $1 and at < ${cutoff} and not exists (
-        select from ${this.table} tag where tag.consumer = $2 and tag.message in ('id:' || entry.message, 'key:' || entry.message)
-          and tag.at >= ${cutoff}) returning 1)
+        select from ${this.table} note where note.consumer = $2 and note.at >= ${cutoff} and note.message in (
+          'id:' || entry.message, 'key:' || entry.message, 'origin:' || entry.message, 'copy:' || entry.message)) returning 1)
       select count(*)::text as count from pruned`
     return Number((await watchedSql(sqlOf(open(database)))(prune, [this.consumer, this.notes, age]))[0]?.count)
   }

@@ -87,6 +87,14 @@ test('an inbox checks its arguments, and takes turns on a shared client', async 
   assert.equal(await inbox.prune(database, '0 seconds'), 3, 'it does not count the tag of 17')
   assert.equal((await database.query('table public.checked_inbox')).rowCount, 0)
 
+  const inStream = { messageId: 18, stream: 'orders' }
+  const inQueue = { messageId: 18, receipt: '19:18' }
+  await inbox.once(database, inStream, () => {})
+  await database.query(`update public.checked_inbox set at = at - interval '2 days'`)
+  assert.equal(await inbox.once(database, inQueue, () => {}), true)
+  await inbox.prune(database, '1 day')
+  assert.equal(await inbox.once(database, inQueue, () => {}), false, 'a later message shares the row')
+
   await client.declare('polled')
   await client.publish('polled', 1)
   const { deliveries } = await client.call('post', '/v1/queues/{name}/poll', { path: { name: 'polled' }, body: {} })
