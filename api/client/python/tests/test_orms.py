@@ -139,6 +139,26 @@ def test_an_inbox_tells_logs_and_business_keys_apart(model: ReadModel, isolation
     assert model.sql(APPLIED) == sorted([*MODES] * 3)
 
 
+@pytest.mark.parametrize("isolation", ["read committed", "serializable"])
+def test_an_inbox_tells_failures_apart(model: ReadModel, isolation: str) -> None:
+    async def test(n: int, mode: libraries.Mode, connection: Any, _: Any, inbox: Any) -> None:
+        effect = as_effect(inbox, lambda tx: mode.execute(tx, insert(n)))
+
+        async def once(id: int, *deaths_at: tuple[str, str]) -> Any:
+            deaths = [{"queue": q, "reason": "rejected", "at": at, "count": 1} for q, at in deaths_at]
+            copy = {"messageId": id + n, "originMessageId": n + 1, "channel": "errors", "publishedTo": "orders"}
+            message = leat.Message.of(copy | {"routingKey": "", "headers": {"leat-deaths": deaths}}, log="a")
+            return await settled(inbox.once(connection, message, effect))
+
+        billing, shipping = ("billing", "1"), ("shipping", "2")
+        assert await once(100, billing) and await once(200, shipping)
+        assert not await once(100, billing) and not await once(300, ("errors", "3"), billing)
+
+    model.sql(f"alter role {{0}} set default_transaction_isolation = '{isolation}'")
+    in_each_mode(model, test)
+    assert model.sql(APPLIED) == sorted([*MODES] * 2)
+
+
 def test_stop_commits_the_effect_even_in_a_block_of_the_application(model: ReadModel) -> None:
     async def test(n: int, mode: libraries.Mode, connection: Any, _: Any, inbox: Any) -> None:
         async def effect(tx: Any) -> None:

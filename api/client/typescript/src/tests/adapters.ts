@@ -72,6 +72,14 @@ for (const [name, make] of Object.entries(libraries)) {
     assert.deepEqual(stored, [[{ n: 1 }, key, 3, '$1?']])
     assert.equal(await inbox.prune(database, '0 seconds'), 3)
 
+    const failure = (messageId: number, ...queues: string[]) => {
+      const deaths = queues.map((queue, n) => ({ queue, reason: 'rejected', at: String(queues.length - n), count: 1 }))
+      const copy = { messageId, originMessageId: 1, log: 'a', channel: 'errors', publishedTo: 'orders' }
+      return inbox.once(database, Object.assign(copy, { headers: { 'leat-deaths': deaths } }), () => {})
+    }
+    assert.deepEqual([await failure(2, 'billing'), await failure(3, 'shipping')], [true, true])
+    assert.deepEqual([await failure(2, 'billing'), await failure(4, 'errors', 'billing')], [false, false])
+
     await assert.rejects(client.publishTx(database, queue, 1), /outside your transaction: pass the ORM's transaction/)
     await assert.rejects(client.cancelTx(database, queue, key), /outside your transaction/)
     await transaction((tx) =>

@@ -1,5 +1,6 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import pg from 'pg'
 import { LeatError, Nack } from '../index.js'
 import { parse, stringify } from '../json.js'
 import { broker, freePort, quiet } from './broker.js'
@@ -100,6 +101,31 @@ test('64-bit integers are exact wherever they arrive', async () => {
   const rounding = quiet(undefined, { bigints: false })
   const [rounded] = (await rounding.load<{ tenant: unknown }>('wide', 'ann')).messages
   assert.deepEqual([rounded?.payload.tenant, rounded?.headers.tenant], [Number(wide.tenant), Number(wide.tenant)])
+})
+
+test('64-bit integers are exact in links, schedules and transactions', async (t) => {
+  const leat = quiet()
+  const content = { payload: wide, headers: { tenant: wide.tenant } }
+  await leat.declare('tenants', { kind: 'exchange', type: 'headers' })
+  await leat.declare('tenant')
+  const body = { source: 'tenants', target: 'tenant', match: { headers: content.headers } }
+  assert.deepEqual((await leat.call('put', '/v1/links', { body })).match?.headers, content.headers)
+
+  const path = { schedule: 'wide' }
+  const yearly = { cron: '0 0 1 1 *', channel: 'tenants', ...content }
+  const schedule = await leat.call('put', '/v1/schedules/{schedule}', { path, body: yearly })
+  assert.deepEqual([schedule.payload, schedule.headers], [wide, content.headers])
+  await leat.call('post', '/v1/schedules/{schedule}/run', { path })
+  await leat.transact({ publish: [{ channel: 'tenants', messages: [content] }] })
+  const db = new pg.Client({ connectionString: (await leat.call('get', '/v1/status', {})).databaseUrl })
+  await db.connect()
+  t.after(() => db.end())
+  await leat.publishTx(db, 'tenants', wide, { headers: content.headers })
+  await leat.publish('tenants', 'of another tenant', { headers: { tenant: wide.tenant + 1n } })
+
+  const { messages } = await leat.call('get', '/v1/queues/{name}/messages', { path: { name: 'tenant' } })
+  const routed = messages.map(({ payload, headers }) => [payload, Object(headers).tenant])
+  assert.deepEqual(routed, Array(3).fill([wide, wide.tenant]))
 })
 
 test('a number with a fraction or an exponent stays a number', () => {
