@@ -16,7 +16,7 @@ from types import NoneType, UnionType
 from typing import Any, ForwardRef, NewType, TypeVar, get_args, get_origin
 from uuid import UUID
 
-from leat._forms import KINDS, Array, Choice, Exact, Form, Integer, OneOf, Record, Scalar, Table, Text, members_of
+from leat._forms import KINDS, Array, Choice, Exact, Form, Number, OneOf, Record, Scalar, Table, Text, members_of
 from leat._payload import dumps
 from leat._values import timedelta_of
 
@@ -255,19 +255,18 @@ class _Builder:
 
 
 def _scalar(name: str, cls: Any) -> Form:
-    if cls in (NoneType, bool):
+    if cls in (NoneType, str):
         return Scalar("None" if cls is NoneType else name, [cls])
+    if cls in (int, float, bool):  # an int is a valid float, and stays an int
+        return Number(name, [float, int] if cls is float else [cls])
     if issubclass(cls, Decimal):
         return Exact(cls)
     if issubclass(cls, date | time):
         return Text(name, [str], cls.fromisoformat)
     if issubclass(cls, UUID | timedelta):
         return Text(name, [str], cls if issubclass(cls, UUID) else timedelta_of)
-    make = None if cls in (str, int, float) else cls
-    if issubclass(cls, int):
-        return Integer(name, [int], make)
-    if issubclass(cls, str | float):  # an int is a valid float, and stays an int
-        return Scalar(name, [str] if issubclass(cls, str) else [float, int], make)
+    if issubclass(cls, str | int | float):
+        return Scalar(name, [str] if issubclass(cls, str) else [int] if issubclass(cls, int) else [float, int], cls)
     raise TypeError(f"{name} has no form in JSON. Change the annotation")
 
 

@@ -103,6 +103,19 @@ class Scalar(Form):
         return self.make(value) if self.make else value
 
 
+class Number(Scalar):
+    """An int, a float or a bool. Python computes with all three alike, so a field of one takes the others too."""
+
+    tolerated = int, float, bool
+
+    def convert(self, value: Any, digits: Digits) -> Any:
+        if type(value) is float and self.unchanged is int and value.is_integer() and abs(value) < 2**53:
+            return int(value)
+        if type(value) not in self.tolerated:
+            raise self.misfit(value)
+        return value
+
+
 class Text(Scalar):
     """A type that is parsed from a string."""
 
@@ -113,14 +126,6 @@ class Text(Scalar):
             return super().convert(value, digits)
         except (ValueError, OverflowError) as error:
             raise Misfit(f"the string is not a valid {self.name}") from error
-
-
-class Integer(Scalar):
-    tolerated = (float,)
-
-    def convert(self, value: Any, digits: Digits) -> Any:
-        whole = type(value) is float and value.is_integer() and abs(value) < 2**53
-        return super().convert(int(value) if whole else value, digits)
 
 
 class Exact(Form):
@@ -179,11 +184,14 @@ class Array(Form):
         self.name, self.make, self.items, self.fixed, self.converts = name, make, items, fixed, make is not list
         self.optional = 0
         """the number of items at the end that have a default"""
+        self.tolerated = () if fixed else (NoneType,)
 
     def parts(self) -> Iterable[Form]:
         return self.items
 
     def convert(self, value: Any, digits: Digits) -> Any:
+        if value is None and not self.fixed:  # Go's nil slice
+            return self.make([])
         if type(value) is not list:
             raise self.misfit(value)
         if self.fixed and not 0 <= len(self.items) - len(value) <= self.optional:
@@ -200,7 +208,7 @@ class Array(Form):
 class Table(Form):
     """A dict. JSON has only strings as keys, so a key such as 1 or True is in quotes."""
 
-    kinds = (dict,)
+    kinds, tolerated = (dict,), (NoneType,)
 
     def __init__(self, name: str, make: Callable[[dict[Any, Any]], Any], key: Form, item: Form) -> None:
         self.name, self.make, self.key, self.item, self.converts = name, make, key, item, make is not dict
@@ -219,6 +227,8 @@ class Table(Form):
         self.converts |= self.quoted
 
     def convert(self, value: Any, digits: Digits) -> Any:
+        if value is None:  # Go's nil map
+            return self.make({})
         if type(value) is not dict:
             raise self.misfit(value)
         items = {}
@@ -263,7 +273,8 @@ class Record(Form):
         try:
             for name, item in value.items():
                 if form := fields.get(name):
-                    arguments[name] = item if type(item) is form.unchanged else form.convert(item, digits)
+                    stays = type(item) is form.unchanged or (item is None and not fits(form, None))
+                    arguments[name] = item if stays else form.convert(item, digits)
                 elif self.keeps_unknown:
                     arguments[name] = item
         except Exception as error:

@@ -176,6 +176,19 @@ def test_what_other_languages_send() -> None:
     assert decoded('{"type": "refunded", "amount": 1, "newer": 1}', Paid | Refunded) == Refunded(Decimal(1))
 
 
+def test_null_is_an_empty_collection_unless_it_is_declared() -> None:
+    cases: Any = (list[Item], []), (dict[str, int], {}), (tuple[date, ...] | str, ()), (list[Item] | None, None)
+    for annotation, value in cases:
+        assert decoded('{"value": null}', holder(annotation)).value == value
+
+
+def test_a_field_keeps_a_harmless_value_of_another_type() -> None:
+    cases: Any = (int, 1.5), (int | None, 1.5), (float, True), (bool, 1), (str, None), (Decimal, None), (Item, None)
+    for annotation, value in cases:
+        cls = holder(annotation)
+        assert repr(message(cls(value), decode=cls).payload) == repr(cls(value))
+
+
 def test_defaults_and_fields_outside_of_init() -> None:
     @dataclass(frozen=True)
     class Invoice:
@@ -202,9 +215,9 @@ def test_defaults_and_fields_outside_of_init() -> None:
         (Item, {"price": 1, "status": "lost"}, "value.status: not a value of Status"),
         (Item, [], "value: expected Item, got an array"),
         (int, "1", "value: expected int, got a string"),
-        (int, 1.5, "value: expected int, got a number with a fraction"),
         (Level, True, "value: expected Level, got a boolean"),
-        (str, None, "value: expected str, got null"),
+        (str, 1.5, "value: expected str, got a number with a fraction"),
+        (list[str], [None], "value[0]: expected str, got null"),
         (UUID, "1", "value: the string is not a valid UUID"),
         (tuple[int, int], [1], "value: expected 2 items, got 1"),
         (dict[int, int], {"one": 1}, "value['one']: the key is not a valid int"),
