@@ -36,18 +36,8 @@ func (s *Subscription) followErasures(ctx context.Context, mustBeCurrent bool) (
 	return erased, nil
 }
 
-// erasedOffsetsSQL returns the ranges of erased messages among some runs of offsets. Given a point, it returns none unless that
-// was paused after a position.
 const erasedOffsetsSQL = `-- replication.erasedOffsets
-select lower(e.offsets), upper(e.offsets)
-from unnest((
-    select range_agg(int8range(m.stream_offset, m.stream_offset + 1))
-    from unnest($2::bigint[], $3::integer[]) r (first, size), leat_core.stream_contents($1, r.first, r.size) m
-    where m.payload is null and m.own_headers ? 'leat-erased'
-      and ($4::text = '' or exists (
-          select from leat_core.rare_events('{point.altered}', array[$1::integer], $5) p
-          where p.data ->> 'point' = $4 and p.data ->> 'paused' <> ''))
-)) e (offsets)`
+select e.first_offset, e.end_offset from leat_core.erased_offsets($1, $2, $3, nullif($4, ''), $5) e`
 
 type offsetRange struct{ First, End domain.Offset }
 
@@ -62,6 +52,12 @@ func (s *Subscription) readErased(ctx context.Context) (erased []*domain.StreamM
 	if !accepts {
 		onlyIfPaused = s.membership.point
 	}
+	select { // an erasure wakes all readers at once, and they must leave connections for acks and commits
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case s.hub.pageReadSemaphore <- struct{}{}:
+	}
+	defer func() { <-s.hub.pageReadSemaphore }()
 	pool := s.hub.config.Pool
 	ranges, err := queryStructs[offsetRange](ctx, pool, erasedOffsetsSQL, s.stream.channel, firsts, sizes, onlyIfPaused, s.membership.memberNumber)
 	if err != nil {

@@ -88,3 +88,19 @@ begin
     where c.channel_id = join_point.channel_id and c.name = point and (c.owner).joined = join_point.joined;
 end
 $$;
+
+-- Returns the ranges of erased messages among some runs of a stream's offsets. Given a point, it returns none unless that was
+-- paused after a position.
+create function leat_core.erased_offsets(channel integer, firsts bigint[], sizes integer[], point text, paused_after bigint)
+returns table (first_offset bigint, end_offset bigint)
+language sql stable as $$
+    select lower(e.offsets), upper(e.offsets)
+    from unnest((
+        select range_agg(int8range(m.stream_offset, m.stream_offset + 1))
+        from unnest(firsts, sizes) r (first, size), leat_core.stream_contents(channel, r.first, r.size) m
+        where m.payload is null and m.own_headers ? 'leat-erased'
+          and (point is null or exists (
+              select from leat_core.rare_events('{point.altered}', array[channel], paused_after) p
+              where p.data ->> 'point' = point and p.data ->> 'paused' <> ''))
+    )) e (offsets)
+$$;
