@@ -50,6 +50,8 @@ type SubscriberConfig struct {
 	// DeliverErased delivers the erased messages of a stream, for a handler that acts on erasures. They have no payload, and
 	// only the metadata leat-erased. One that is nacked, or cannot be unmarshaled, is skipped. Default: all are skipped.
 	DeliverErased bool
+	// SkipErased has no effect.
+	//
 	// Deprecated: erased messages are skipped unless DeliverErased is set.
 	SkipErased bool
 

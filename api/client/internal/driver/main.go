@@ -62,7 +62,7 @@ func run() (err error) {
 	jobs := map[string]func(context.Context) error{
 		"consume": j.consume, "subscribe": j.subscribe, "publish": j.publish, "request": j.sendRequests, "ledger": j.runLedgerScenario,
 		"keys": j.runKeyCalls, "project": j.runProjector, "replace": j.replaceMessages, "triage": j.triageDeadLetters, "transactions": j.runTxScenarios,
-		"calls": j.makeCalls,
+		"calls": j.makeCalls, "wait": j.waitForEach,
 	}
 	return jobs[j.Do](ctx)
 }
@@ -177,6 +177,20 @@ func (j *job) runLedgerScenario(ctx context.Context) error {
 	point, err := j.leat.WaitForPoint(ctx, j.Channel, j.Point, 0, time.Second)
 	emit("ledger", eventFields{"seen": []any{errorCode(conflict), history.Version, errorCode(behind), duplicates, point.Next}})
 	return err
+}
+
+// waitForEach waits for the point to pass each of the first three offsets.
+func (j *job) waitForEach(ctx context.Context) error {
+	for offset := range domain.Offset(3) {
+		point, err := j.leat.WaitForPoint(ctx, j.Channel, j.Point, offset, time.Second)
+		if failure, ok := errors.AsType[*client.NotProcessedError](err); ok {
+			point.Outcome = "not_processed: " + failure.Point.Outcome
+		} else if err != nil {
+			return err
+		}
+		emit("waited", eventFields{"outcome": point.Outcome})
+	}
+	return nil
 }
 
 func (j *job) replaceMessages(ctx context.Context) error {

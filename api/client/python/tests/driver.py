@@ -319,6 +319,14 @@ async def ledger() -> None:
     say("ledger", seen=[conflict, history.version, behind, duplicates, reached["next"]])
 
 
+async def wait_for_each() -> None:
+    for offset in range(3):
+        try:
+            say("waited", outcome=(await call("wait_for_point", channel, point, offset))["outcome"])
+        except leat.Error as error:
+            say("waited", outcome=f"{error.code}: {error.point and error.point['outcome']}")
+
+
 async def replace() -> None:
     for given in job["messages"]:
         try:
@@ -541,6 +549,8 @@ async def main() -> None:
             await triage()
         case "ledger":
             await ledger()
+        case "wait":
+            await wait_for_each()
         case _:
             await read()
     await call("close")

@@ -150,9 +150,21 @@ def a_group_backs_off_stops_and_skips(s: Stage) -> None:
     s.call("POST", POINT + "/skip", {"offset": 1})
     eventually(lambda: s.point()["lag"] == 0)
     assert [id for id in reader.said("begin", "id") if id != ids[0]] == ids[2:]
-    with pytest.raises(leat.Error, match="not_processed") as raised:
+    with pytest.raises(leat.Error, match="has skipped offset 1"):
         s.api.wait_for_point(s.channel, "p", 1)
-    assert raised.value.point and raised.value.point["outcome"] == "skipped"
+
+
+def a_wait_fails_for_a_parked_or_skipped_message(s: Stage) -> None:
+    s.declare("stream")
+    s.api.declare(s.channel + ".parked")
+    s.publish("", "", "")
+    s.call("PUT", POINT, {})
+    s.call("PATCH", POINT, {"maxAttempts": 1, "parkIn": s.channel + ".parked"})
+    s.call("POST", POINT + "/fail", {"offset": 0, "reason": "no order 7"})
+    s.call("POST", POINT + "/skip", {"offset": 1})
+    s.call("POST", POINT + "/commit", {"offset": 2})
+    outcomes = s.start("wait").says(3, "waited", "outcome")
+    assert outcomes == ["not_processed: parked", "not_processed: skipped", "committed"]
 
 
 def a_skip_ends_the_backoff(s: Stage) -> None:
@@ -322,6 +334,7 @@ def a_reconnect_before_the_first_message_skips_nothing(s: Stage) -> None:
         a_paused_member_forgets_what_is_erased,
         a_pause_holds_back_a_retry,
         a_group_backs_off_stops_and_skips,
+        a_wait_fails_for_a_parked_or_skipped_message,
         a_skip_ends_the_backoff,
         a_key_stays_with_its_handler_through_a_split,
         a_hung_handler_keeps_only_its_partition_after_a_skip,

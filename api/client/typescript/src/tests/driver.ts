@@ -320,6 +320,15 @@ const jobs = {
   consume,
   subscribe,
   ledger,
+  wait: async () => {
+    for (const offset of [0, 1, 2]) {
+      const outcome = await client.waitForPoint(channel, point, offset).then(
+        (found) => found.outcome,
+        (error: LeatError) => `${error.code}: ${error.point?.outcome}`,
+      )
+      say('waited', { outcome })
+    }
+  },
   keys: async () => {
     const cache = accounts(job.cache)
     for (const call of job.calls) {
