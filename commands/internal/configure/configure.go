@@ -63,8 +63,10 @@ func Run(ctx context.Context, d catalog.Declarations, waiters *usage.Tracker, ho
 		} else if digest == "" {
 			return domain.NewError(domain.NotFound, "No configuration was applied yet.")
 		}
-		if err := before.restoreDigest(ctx, tx, digest); err != nil {
-			return err
+		for _, candidate := range slices.Compact([]string{digest, digestOf(withoutSingleActiveOff(to))}) {
+			if err := before.restoreDigest(ctx, tx, candidate); err != nil {
+				return err
+			}
 		}
 		if !how.Users {
 			to.Users = nil

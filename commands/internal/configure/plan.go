@@ -17,6 +17,8 @@ type appliedConfig struct {
 	Unlisted []itemKey `json:"unlisted,omitempty"`
 	// Files lists the digests of the applied files. The last one is in effect.
 	Files []string `json:"files"`
+	// EarlierFiles is how many of the first Files were recorded by releases up to 1.14.0. See knownDigest.
+	EarlierFiles int `json:"earlierFiles,omitempty"`
 	// AppliedBy says whether the file in effect was applied by a starting broker, or on request.
 	AppliedBy string `json:"appliedBy"`
 	// PrunedFilters holds the points with a filter that were pruned, and not listed since. leat_core.declare_point reads it,
@@ -32,7 +34,9 @@ const maxAppliedFiles = 100
 func (d currentCatalog) lastApplied() (a appliedConfig, err error) {
 	if d.Applied != nil {
 		err = json.Unmarshal(d.AppliedData, &a)
-		a.AppliedBy = cmp.Or(a.AppliedBy, inferAppliedBy(d.Applied.Actor))
+		if a.AppliedBy == "" { // recorded by a release up to 1.14.0
+			a.AppliedBy, a.EarlierFiles = inferAppliedBy(d.Applied.Actor), len(a.Files)
+		}
 	}
 	return a, err
 }
@@ -98,6 +102,11 @@ func (a appliedConfig) afterApplying(d currentCatalog, c spec.Configuration, fil
 	}
 	next.Files = append(slices.DeleteFunc(slices.Clone(a.Files), func(f string) bool { return f == file }), file)
 	next.Files = next.Files[max(0, len(next.Files)-maxAppliedFiles):]
+	for _, earlier := range a.Files[:a.EarlierFiles] {
+		if earlier != file && slices.Contains(next.Files, earlier) {
+			next.EarlierFiles++
+		}
+	}
 	return next
 }
 

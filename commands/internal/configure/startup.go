@@ -30,7 +30,7 @@ func inferAppliedBy(actor string) string {
 }
 
 // knownDigest returns the digest under which a file was applied before, or "". Earlier releases hashed a file without its empty
-// sections.
+// sections, and without singleActive: false. The latter counts only for their own digests, because adding it is a change now.
 func (a appliedConfig) knownDigest(file spec.Configuration, digest string) string {
 	if slices.Contains(a.Files, digest) {
 		return digest
@@ -38,7 +38,20 @@ func (a appliedConfig) knownDigest(file spec.Configuration, digest string) strin
 	if earlier := digestOf(file.WithoutEmptySections()); slices.Contains(a.Files, earlier) {
 		return earlier
 	}
+	if earlier := digestOf(withoutSingleActiveOff(file)); slices.Contains(a.Files[:a.EarlierFiles], earlier) {
+		return earlier
+	}
 	return ""
+}
+
+func withoutSingleActiveOff(c spec.Configuration) spec.Configuration {
+	c.Points = slices.Clone(c.Points)
+	for i, s := range c.Points {
+		if s.SingleActive != nil && !*s.SingleActive {
+			c.Points[i].SingleActive = nil
+		}
+	}
+	return c
 }
 
 // IsLastApplied reports whether file is the configuration that was applied last. If an erasure has replaced that one's
@@ -46,7 +59,7 @@ func (a appliedConfig) knownDigest(file spec.Configuration, digest string) strin
 func IsLastApplied(c spec.Catalog, file spec.Configuration) bool {
 	last, err := currentCatalog{c}.lastApplied()
 	digest := last.currentFileDigest()
-	return err == nil && (digest == digestOf(file) || digest == digestOf(file.WithoutEmptySections()) || strings.HasPrefix(digest, "leat-erased:"))
+	return err == nil && digest != "" && (digest == last.knownDigest(file, digestOf(file)) || strings.HasPrefix(digest, "leat-erased:"))
 }
 
 // IsSupersededAtStartup reports whether file was applied before, and the one in effect is another that only a starting broker has
