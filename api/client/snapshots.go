@@ -118,8 +118,10 @@ func updateState[S any](
 	if err != nil {
 		return api.PublishResult{}, err
 	}
-	var misfit error
-	config.Snapshot, misfit = snapshotIn[S](latest)
+	snapshot, misfit := snapshotIn[S](latest)
+	if misfit == nil {
+		config.Snapshot = snapshot
+	}
 	var (
 		fresh    api.Message
 		unstored error
@@ -149,7 +151,7 @@ func updateState[S any](
 		}
 		return decide(h, state, fold)
 	})
-	if misfit != nil && errors.Is(err, ErrHistoryTrimmed) {
+	if misfit != nil && errors.Is(err, ErrHistoryTrimmed) && c.wouldComplete(ctx, stream, key, snapshot) {
 		return result, fmt.Errorf("%w, and its snapshot does not match the state's type (%s). "+convertAdvice, err, misfit.Error(), key, snapshots.Stream)
 	}
 	// Replace a misfit even after a refusal, or an entity that refuses everything would be replayed for ever.
@@ -160,7 +162,7 @@ func updateState[S any](
 		defer cancel()
 		_, unstored = c.Publish(storing, snapshots.Stream, fresh)
 	}
-	if unstored != nil && !hasErrorCode(unstored, domain.VersionConflict) { // after a conflict, a concurrent update has stored one
+	if unstored != nil && !hasErrorCode(unstored, domain.VersionConflict) { // a concurrent update has stored one, or an erasure has run
 		slog.WarnContext(ctx, "the snapshot was not stored", "stream", snapshots.Stream, "error", unstored)
 	}
 	return result, err
@@ -169,6 +171,12 @@ func updateState[S any](
 const convertAdvice = `To convert the snapshot, load the last message of key %q in %s, change its "state" to the new type, ` +
 	`keep the rest of its payload, and publish that to the same stream and key`
 
+// wouldComplete reports whether a snapshot is valid, and covers all that a key's history lacks. Only then does converting it help.
+func (c *Client) wouldComplete(ctx context.Context, stream, key string, snapshot *Snapshot) bool {
+	history, err := c.LoadAfter(ctx, stream, key, snapshot)
+	return err == nil && !history.isIncomplete()
+}
+
 // snapshotIn returns the version and basis of the snapshot in a page, if there is one. If its state is no S, misfit says why.
 func snapshotIn[S any](latest api.KeyPage) (_ *Snapshot, misfit error) {
 	var last storedSnapshot[json.RawMessage]
@@ -176,10 +184,7 @@ func snapshotIn[S any](latest api.KeyPage) (_ *Snapshot, misfit error) {
 	if !found {
 		return nil, nil
 	}
-	if err := checkSnapshotFields[S](latest.Messages[0].Content); err != nil {
-		return nil, err
-	}
-	return &Snapshot{Version: last.Version, Basis: last.Basis}, nil
+	return &Snapshot{Version: last.Version, Basis: last.Basis}, checkSnapshotFields[S](latest.Messages[0].Content)
 }
 
 // encodeSnapshot refuses a state that would come back different, such as one with unexported fields.

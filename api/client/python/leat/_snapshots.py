@@ -12,7 +12,7 @@ from typing import Any
 
 from leat._decoders import Decoder, converter
 from leat._errors import Error, Nack, reason
-from leat._history import History, Snapshot, is_incomplete
+from leat._history import History, Snapshot, is_incomplete, load_after
 from leat._message import Message
 from leat._payload import PayloadError, decode, dumps
 from leat._time_limit import TimeLimit
@@ -68,6 +68,8 @@ class Folding:
         """the JSON of the latest snapshot's state"""
         self.misfit = ""
         """why that state does not match the state's type, if it does not"""
+        self.latest: Snapshot | None = None
+        """the version and the basis of that snapshot"""
         self.after_snapshot, self.events = False, list[Message]()
         """what the state that decide has got was folded from"""
 
@@ -81,12 +83,13 @@ class Folding:
             version, self.loaded = int(stored["version"]), dumps(stored["state"])
         except (LookupError, TypeError, ValueError):  # there is none
             return None
+        self.latest = Snapshot(version, None, stored.get("basis"))
         try:
             state = self._decode(json.loads(self.loaded))
             self.misfit = self._compare_fields(stored, state)
         except Exception as error:  # whatever the application's decode raises
             self.misfit = f"decode: {type(error).__name__}: {reason(error)}"
-        return None if self.misfit else Snapshot(version, state, stored.get("basis"))
+        return None if self.misfit else replace(self.latest, state=state)
 
     def _compare_fields(self, stored: dict[str, Any], state: Any) -> str:
         """Names a field by which a snapshot differs from the state's type, if there is one."""
@@ -151,17 +154,24 @@ class Folding:
         try:
             await limit.run(lambda: self.client._send("POST", "/v1/channels/{name}/messages", names, body, 45))
         except Error as error:
-            if error.code != "version_conflict":  # after a conflict, a concurrent update has stored one
+            if error.code != "version_conflict":  # a concurrent update has stored one, or an erasure has run
                 log.warning("%s: the snapshot was not stored: %s", self.snapshots.stream, error)
 
-    def advise(self, error: Exception) -> None:
-        """Says how to convert an ignored snapshot, if an update has failed because retention has removed its events."""
-        if isinstance(error, Error) and error.code == "history_trimmed":
+    async def advise(self, error: Exception, stream: str, limit: TimeLimit) -> None:
+        """Says how to convert an ignored snapshot, if an update has failed only because retention has removed its events."""
+        if isinstance(error, Error) and error.code == "history_trimmed" and await self._would_complete(stream, limit):
             error.detail += (
                 f", and its snapshot does not match the state's type ({self.misfit}). To convert the snapshot, load the "
                 f'last message of key {dumps(self.key)} in {self.snapshots.stream}, change its "state" to the new type, '
                 "keep the rest of its payload, and publish that to the same stream and key"
             )
+
+    async def _would_complete(self, stream: str, limit: TimeLimit) -> bool:
+        """Returns whether the latest snapshot is valid, and covers all that the key's history lacks."""
+        with suppress(Error, PayloadError):
+            history, _ = await limit.run(lambda: load_after(self.client, stream, self.key, self.latest))
+            return not is_incomplete(history)
+        return False
 
     def _decode(self, state: Any) -> Any:
         decoder = self.snapshots.decode

@@ -298,7 +298,7 @@ class EventStore(Transport):
             stored = await limit.run(decide_and_append)
         except Exception as error:
             if folding and folding.misfit:
-                folding.advise(error)
+                await folding.advise(error, stream, limit)
                 await folding.store(limit)  # or an entity that refuses everything would be replayed for ever
             raise
         finally:

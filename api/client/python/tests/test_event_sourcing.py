@@ -438,10 +438,14 @@ def a_snapshot_whose_events_are_gone_can_be_converted(s: Stage) -> None:
     snapshots = s.channel + ".snapshots"
     s.declare("stream", versioned=True, retention={"messages": 1})
     s.api.declare(snapshots, kind="stream", policy={"versioned": True})
+    s.api.append(s.channel, "behind", 100, expected_version=0)
+    store_snapshot(s, "behind", {"balance": 100}, "balance")
+    s.api.append(s.channel, "behind", 20, expected_version=1)
     s.api.append(s.channel, "ann", 100, 20, expected_version=0)
     eventually(lambda: s.api.load(s.channel, "ann").first == 2)
     store_snapshot(s, "ann", {"balance": 120}, "balance")
-    [refused] = calls(s, spend("ann", -1))
+    refused, behind = calls(s, spend("ann", -1), spend("behind", -1))
+    assert behind["error"] == "history_trimmed" and "convert" not in behind["text"]
     assert refused["error"] == "history_trimmed" and "it lacks state.card" in refused["text"]
     assert f'load the last message of key "ann" in {snapshots}, change its "state"' in refused["text"]
 
@@ -449,6 +453,16 @@ def a_snapshot_whose_events_are_gone_can_be_converted(s: Stage) -> None:
     payload["state"]["card"] = {"frozen": False}
     s.api.publish(snapshots, payload, key="ann")
     assert calls(s, spend("ann", -1)) == [{"state": payload["state"], "folded": 0, "stored": [3]}]
+
+
+def no_conversion_is_advised_after_an_erasure(s: Stage) -> None:
+    s.declare("stream", versioned=True)
+    s.api.declare(s.channel + ".snapshots", kind="stream", policy={"versioned": True})
+    s.api.append(s.channel, "ann", 100, expected_version=0)
+    store_snapshot(s, "ann", {"balance": 100}, "balance")
+    erase(s, s.api.append(s.channel, "ann", -70, expected_version=1)[0])
+    [refused] = calls(s, spend("ann", -1))
+    assert refused["error"] == "history_trimmed" and "convert" not in refused["text"]
 
 
 def a_replacement_survives_a_lost_response(s: Stage) -> None:
@@ -490,6 +504,7 @@ SCENARIOS = [
     an_event_that_the_fold_refuses_is_not_stored,
     a_snapshot_of_another_type_is_replaced,
     a_snapshot_whose_events_are_gone_can_be_converted,
+    no_conversion_is_advised_after_an_erasure,
     a_replacement_survives_a_lost_response,
 ]
 

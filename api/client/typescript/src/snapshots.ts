@@ -3,11 +3,11 @@
 import { type Decode, PayloadError } from './decode.js'
 import { LeatError } from './error.js'
 import { describe, Nack } from './failure.js'
-import { type History, type HistoryAfter, isIncomplete, type Snapshot } from './history.js'
+import { type History, type HistoryAfter, isIncomplete, loadAfter, type Snapshot } from './history.js'
 import { parse, stringify } from './json.js'
 import { opened, received } from './payload.js'
 import type { TimeLimit } from './time_limit.js'
-import type { Transport } from './transport.js'
+import { type Transport, withSignal } from './transport.js'
 import type { Schemas } from './types.js'
 import { type Upload, unlessStalled } from './upload.js'
 
@@ -31,6 +31,7 @@ type Stored<S> = Snapshot<S> & { initialFields?: string[] }
 
 /** The snapshots of one update. */
 export class Folding<T, S> {
+  private latest?: Snapshot<S>
   /** Why the latest snapshot does not match the state's type, if it does not. */
   private misfit?: string
   /** What the state that decide has got was folded from. */
@@ -66,6 +67,7 @@ export class Folding<T, S> {
     if (!Number.isInteger(last?.version) || last?.state === undefined) {
       return
     }
+    this.latest = last
     this.misfit = compareFields(last, this.snapshots.initial)
     return this.misfit ? undefined : last
   }
@@ -116,9 +118,10 @@ export class Folding<T, S> {
     }
   }
 
-  /** Ends an update that has failed. If retention has removed the events of an ignored snapshot, the error says how to convert it. */
-  async fail(error: unknown, limit: TimeLimit): Promise<never> {
-    if (this.misfit && error instanceof LeatError && error.code === 'history_trimmed') {
+  /** Ends an update that has failed. If converting an ignored snapshot would help, the error says how to do that. */
+  async fail(error: unknown, stream: string, limit: TimeLimit): Promise<never> {
+    const trimmed = error instanceof LeatError && error.code === 'history_trimmed'
+    if (this.misfit && trimmed && (await this.wouldComplete(stream, limit))) {
       const advice =
         `Its snapshot does not match the state's type (${this.misfit}). To convert the snapshot, load the last message of key ` +
         `${JSON.stringify(this.key)} in ${this.snapshots.stream}, change its "state" to the new type, keep the rest of its ` +
@@ -131,8 +134,17 @@ export class Folding<T, S> {
     throw error
   }
 
+  /** Whether the latest snapshot is valid, and covers all that the key's history lacks. */
+  private wouldComplete(stream: string, limit: TimeLimit): Promise<boolean> {
+    const load = () => loadAfter(withSignal(this.client, limit.signal), stream, this.key, this.latest)
+    return limit.run(load).then(
+      (history) => !isIncomplete(history),
+      () => false,
+    )
+  }
+
   private warn(error: unknown): void {
-    // After a conflict, a concurrent update has stored one.
+    // After a conflict, a concurrent update has stored one, or an erasure has run.
     if (!(error instanceof LeatError && error.code === 'version_conflict')) {
       this.client.warn(`${this.snapshots.stream}: the snapshot was not stored:`, error)
     }

@@ -306,7 +306,7 @@ export class EventStore extends Transport {
     }
     const stored = await limit
       .run(() => decideAndAppend().finally(() => caching?.close()))
-      .catch((error) => (folding ? folding.fail(error, limit) : Promise.reject(error)))
+      .catch((error) => (folding ? folding.fail(error, stream, limit) : Promise.reject(error)))
     await folding?.store(limit)
     return stored
   }
