@@ -23,11 +23,12 @@ func TestArchiverErasesSnapshots_Long(t *testing.T) {
 			add := func(key, person string) {
 				s.exec(fmt.Sprintf(`select leat.publish('accounts', '1', '%s', headers => '{"person": "%s"}')`, key, person))
 			}
-			snapshot := func(key, state string) {
+			store := func(channel, key, state string) {
 				page, err := s.queries.Key(t.Context(), "accounts", key, queries.KeyFilter{Snapshot: new(int64)})
 				require.NoError(t, err)
-				s.exec(fmt.Sprintf(`select leat.publish('snapshots', '{"version":%d,"state":"%s","basis":"%s"}', '%s')`, page.Version, state, page.Basis, key))
+				s.exec(fmt.Sprintf(`select leat.publish('%s', '{"version":%d,"state":"%s","basis":"%s"}', '%s')`, channel, page.Version, state, page.Basis, key))
 			}
+			snapshot := func(key, state string) { store("snapshots", key, state) }
 			add("bob", "eve")
 			s.exec(`select leat_core.alter_channel('accounts', '{"versioned": true}', 'test')`)
 			snapshot("bob", "Eve street")
@@ -35,6 +36,7 @@ func TestArchiverErasesSnapshots_Long(t *testing.T) {
 			snapshot("ann", "earlier state")
 			add("ann", "eve")
 			snapshot("ann", "Eve town")
+			store("accounts", "ann", "an event of its own")
 			s.endPartition()
 			add("cem", "cem")
 			snapshot("cem", "other state")
@@ -51,6 +53,7 @@ func TestArchiverErasesSnapshots_Long(t *testing.T) {
 			require.NotContains(t, archived, "Eve")
 			require.Contains(t, archived, "earlier state")
 			require.Contains(t, archived, "other state")
+			require.Contains(t, archived, "an event of its own")
 			s.requireViewsMatch("after the erasure")
 		})
 	}

@@ -40,6 +40,7 @@ func (p *planner) findSnapshots(events entityEvents, low domain.Position) (snaps
 	type candidate struct {
 		erasure.Snapshot
 		position domain.Position
+		channel  string
 		key      string
 	}
 	var (
@@ -53,7 +54,7 @@ func (p *planner) findSnapshots(events entityEvents, low domain.Position) (snaps
 	err = lookup.Each(p.Snapshot, lookup.Search{Low: low, High: p.last, May: may}, func(e *wire.Event) (bool, error) {
 		if e.Kind == string(eventstore.MessagePublished) && e.RoutingKey != nil && events[*e.RoutingKey] != nil {
 			if snapshot, ok := erasure.ParseSnapshot(e.Bytes()); ok {
-				candidates = append(candidates, candidate{snapshot, e.Position, *e.RoutingKey})
+				candidates = append(candidates, candidate{snapshot, e.Position, e.Channel, *e.RoutingKey})
 			}
 		}
 		return true, nil
@@ -68,12 +69,15 @@ func (p *planner) findSnapshots(events entityEvents, low domain.Position) (snaps
 	logBits, _ := strconv.ParseUint(string(log), 16, 64) // 0 if it is unknown
 	for _, c := range candidates {
 		for _, e := range events[c.key] {
+			if c.channel == e.stream || c.position < e.position { // the stream's own messages are events, whatever their shape
+				continue
+			}
 			channel, err := p.Channel(e.stream, e.position)
 			if err != nil {
 				return nil, err
 			}
 			declared := channel.DeclaredAt.UnixMicro()
-			if c.position > e.position && c.Contains(erasure.Stream{DeclaredAt: declared, Identity: declared ^ int64(logBits)}, e.version) {
+			if c.Contains(erasure.Stream{DeclaredAt: declared, Identity: declared ^ int64(logBits)}, e.version) {
 				snapshots = append(snapshots, domain.MessageID(c.position))
 				break
 			}
