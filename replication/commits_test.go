@@ -69,7 +69,8 @@ func TestCommitIsMonotonic(t *testing.T) {
 	require.NoError(t, l.commit(2))
 	require.Equal(t, []string{
 		`point.created {"next": 0, "point": "p", "partitions": 1}`, `point.committed {"point": "p", "offset": 4}`,
-		`point.committed {"point": "p", "offset": 9}`, `point.reset {"next": 2, "point": "p", "skipsFrom": 2}`,
+		`point.committed {"point": "p", "offset": 9}`,
+		`point.reset {"next": 2, "point": "p", "failures": {"uncheckedReset": {"from": 10, "count": 1}}, "skipsFrom": 2}`,
 		`point.committed {"point": "p", "offset": 2}`,
 	}, l.events())
 	l.verify()

@@ -28,7 +28,7 @@ func TestDeclarePoint(t *testing.T) {
 		"end":      {at(10), 10},
 		"epoch":    {domain.Start{Kind: domain.StartOffset, Offset: 5, Epoch: l.epoch()}, 5},
 		"old":      {domain.Start{Kind: domain.StartTime, Time: now.Add(-time.Hour)}, 3},
-		"young":    {domain.Start{Kind: domain.StartTime, Time: now.Add(time.Hour)}, 10},
+		"young":    {domain.Start{Kind: domain.StartTime, Time: now}, 10},
 	} {
 		l.declare(point, c.start)
 		require.Equal(t, []domain.Offset{c.next}, l.positions(point), point)

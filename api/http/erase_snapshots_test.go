@@ -157,7 +157,7 @@ func TestTrimmedStreamDoesNotBecomeVersioned(t *testing.T) {
 	require.Contains(t, string(s.must(422, "PATCH", "/v1/channels/s", patch).body), "before offset 1")
 	const file = "channels: {s: {kind: stream, policy: {versioned: true}}}"
 	require.Regexp(t, `"refused":.*before offset 1`, string(s.must(200, "POST", "/v1/config/plan", file).body))
-	require.Contains(t, string(s.must(422, "POST", "/v1/config/apply", file).body), "before offset 1")
+	require.Contains(t, string(s.must(409, "POST", "/v1/config/apply", file).body), "before offset 1")
 	require.Equal(t, events, s.events())
 	s.must(200, "PATCH", "/v1/channels/versioned", patch)
 }

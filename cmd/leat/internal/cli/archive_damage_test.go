@@ -31,7 +31,11 @@ func TestCommandsBesideADamagedFile_Long(t *testing.T) {
 
 	flip := func(path string) {
 		data := []byte(clitest.ReadFile(t, path))
-		data[len(data)/2] ^= 1
+		at := len(data) / 2
+		if filepath.Ext(path) == ".parquet" { // its rows come first; the middle of a small file is the page index, which no search reads
+			at = 8
+		}
+		data[at] ^= 1
 		clitest.WriteFile(t, path, string(data))
 	}
 	for _, dir := range dirs {

@@ -38,7 +38,7 @@ func checkPoints(t *testing.T, p *clitest.Process) {
 	require.Regexp(t, `retrying +offset 0, attempt 1 of 5 failed\nmessage .*\nerror +no such customer\nnext try +\d`, p.Leat("point", "show", "flow", "some"))
 	require.Contains(t, p.Leat("point", "list", "flow"), "retrying offset 0")
 	require.Regexp(t, `next +1\n`, p.Leat("point", "skip", "flow", "some", "0", "--reason", "a test"))
-	require.Regexp(t, `outcome +skipped\n`, p.Leat("point", "wait", "flow", "some", "0"))
+	require.Regexp(t, `outcome +skipped\n`, p.Exits(exitFailed, "", "point", "wait", "flow", "some", "0").Out)
 
 	unread := clitest.Value[api.StreamPage](p, "peek", "flow").Messages[2].MessageID.String()
 	require.Contains(t, p.Exits(exitFailed, "", "trace", unread, "--flow", "--wait", "1ms").Errs, "waits for point")
