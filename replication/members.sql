@@ -21,6 +21,7 @@ create function leat_core.join_point(
     pattern      text default '',
     first_joined bigint default null, -- on a reconnect, the reader number from the first join
     hands_over   boolean default false, -- the reader can work as a standby, so a point that it creates is single-active
+    reconnects   boolean default false, -- start_offset may be past unhandled messages, so no point must be created there
     out channel_id   integer,
     out epoch        bigint,
     out first_offset bigint,
@@ -39,6 +40,10 @@ begin
     select d.created, d.channel_id, d.epoch into created, channel_id, epoch
     from leat_core.declare_point(stream, point, partitions, kind, start_offset, start_time, known_epoch, actor,
         subscribing => true, single => hands_over) d;
+    if created and reconnects then
+        raise exception 'Stream % has no point % any more: it was deleted, or lost in a restore. A new subscription creates it again.',
+            stream, point using errcode = 'LE033';
+    end if;
     perform leat_core.begin_point(p, stream, actor) from leat.points p where p.channel_id = join_point.channel_id and p.name = point;
     select p.partitions, p.generation, p.match, p.key_pattern, leat_core.is_group(p) into shares, generation, match, group_pattern, grouped
     from leat.points p

@@ -66,7 +66,7 @@ type lease struct {
 const joinPointSQL = `-- replication.joinPoint
 select j.channel_id, j.epoch, j.first_offset, j.end_offset, j.created, j.shares, j.generation, j.joined, j.match, j.grouped
 from leat_core.join_point($1, $2, nullif($3, 0), $4, $5, $6, nullif($7::bigint, 0), nullif($8, ''), $9, $10, $11, $12,
-    nullif($13::bigint, 0), $14) j`
+    nullif($13::bigint, 0), $14, $15) j`
 
 // joinedPoint is the response of leat_core.join_point.
 type joinedPoint struct {
@@ -102,7 +102,7 @@ func (p *Points) join(ctx context.Context, r domain.SubscribeRequest) (*membersh
 		return nil, err
 	}
 	p.flushLocalCommits(ctx, r.Stream, r.Point) // otherwise acked messages would be redelivered to the new member
-	args := append([]any{r.Stream, r.Point, r.Partitions}, append(at, r.Actor, r.Member, p.brokerID, leaseDuration, normalizeKeyPattern(r.Pattern), r.Reader.Subscription, r.Handover)...)
+	args := append([]any{r.Stream, r.Point, r.Partitions}, append(at, r.Actor, r.Member, p.brokerID, leaseDuration, normalizeKeyPattern(r.Pattern), r.Reader.Subscription, r.Handover, r.Reconnects)...)
 	j, err := queryStruct[joinedPoint](ctx, p.pool, joinPointSQL, args...)
 	if err != nil {
 		return nil, err

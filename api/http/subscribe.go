@@ -24,7 +24,7 @@ var subscribeDoc = operation{
 		queryParameter[string]("from", "where to begin: earliest, latest (messages that are published from now on), an offset, or a time (RFC 3339): the first message that was published then or later. A time in the future means latest; default: earliest with a point, and latest without"),
 		queryParameter[int64]("epoch", "epoch of the offset; if the stream has another epoch now, the response is epoch_changed"),
 		logIDParameter,
-		queryParameter[string]("point", "replication point to resume from. If it exists, from does not count. Otherwise it is created at from"),
+		queryParameter[string]("point", "replication point to resume from. If it exists, from does not count. Otherwise it is created at from, except by a reconnect with handover, member, epoch and log, which gets point_not_found"),
 		queryParameter[int]("partitions", "2 to 64 partitions make a consumer group, whose members share the stream by routing key. An existing point may have any multiple of this number; default 1"),
 		queryParameter[string]("member", "name of the subscriber that reads with the point; a new subscriber with the same name takes over; default: a random name"),
 		queryParameter[string]("reader", "reader of the last connection of this subscriber, so that it can still commit the messages that it got there"),
@@ -218,5 +218,6 @@ func subscribeRequest(c *call) (domain.SubscribeRequest, error) {
 		return request, err
 	}
 	request.Start = start
+	request.Reconnects = request.Handover && request.Member != "" && start.Epoch != 0 && q.has(logIDParameter.name)
 	return request, q.err
 }

@@ -195,6 +195,9 @@ type SubscribeRequest struct {
 	// Reader identifies the subscriber's previous connection, so that it can still commit the messages that it received
 	// there.
 	Reader Reader
+	// Reconnects says that Start is how far an earlier connection has delivered, and not how far the subscriber has got.
+	// If Point is gone, it is therefore not created there.
+	Reconnects bool
 }
 
 // Subscribed says where a subscription has begun.

@@ -46,6 +46,27 @@ def a_point_at_the_earliest_message_begins_when_its_reader_comes(s: Stage) -> No
     assert s.start("subscribe").says(2, "end", "id") == ids[3:]
 
 
+def a_reconnect_does_not_recreate_a_deleted_point(s: Stage, declared: bool = False) -> None:
+    """The new point would begin after the messages that the reader has received, whether or not it has handled them."""
+    s.declare("stream")
+    if declared:
+        s.call("PUT", POINT, {})
+    ids = s.publish("", "")
+    network = s.network()
+    reader = s.start("subscribe", manual=True, url=network.url)
+    reader.says(2, "end", "id")
+    network.open.clear()
+    network.cut()
+    s.call("DELETE", POINT)
+    network.open.set()
+    assert reader.process.wait(60) != 0 and "lost in a restore" in reader.out.read_text() + reader.err.read_text()
+    assert s.start("subscribe").says(2, "end", "id") == ids
+
+
+def a_reconnect_does_not_recreate_a_declared_point(s: Stage) -> None:
+    a_reconnect_does_not_recreate_a_deleted_point(s, declared=True)
+
+
 def a_late_commit_does_not_undo_a_reset(s: Stage) -> None:
     s.declare("stream")
     s.publish("")
@@ -326,6 +347,8 @@ def a_reconnect_before_the_first_message_skips_nothing(s: Stage) -> None:
     [
         a_rolling_deployment_handles_each_message_once,
         a_point_at_the_earliest_message_begins_when_its_reader_comes,
+        a_reconnect_does_not_recreate_a_deleted_point,
+        a_reconnect_does_not_recreate_a_declared_point,
         a_late_commit_does_not_undo_a_reset,
         a_late_failure_does_not_undo_a_reset,
         a_paused_reader_starts_no_handler,
