@@ -81,3 +81,16 @@ func TestErasureEndsAPausedReaderThatCannotReplace(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, batch.Erased)
 }
+
+// Runs that share a read report nothing from between them, where the messages are those of other members.
+func TestErasedOffsetsAreWithinTheRuns(t *testing.T) {
+	t.Parallel()
+	_, s := pointsHub(t)
+	s.append(40)
+	s.erase(t, 0, 1, 2, 4, 5, 20, 39)
+	var found string
+	require.NoError(t, s.pool.QueryRow(ctx, `
+		select range_agg(int8range(e.first_offset, e.end_offset))::text
+		from leat.channels c, leat_core.erased_offsets(c.id, '{3,0,39}', '{3,1,1}', null, 0) e where c.name = 's'`).Scan(&found))
+	require.Equal(t, "{[0,1),[4,6),[39,40)}", found)
+}

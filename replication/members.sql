@@ -96,14 +96,21 @@ $$;
 
 -- Returns the ranges of erased messages among some runs of a stream's offsets. Given a point, it returns none unless that was
 -- paused after a position.
+--
+-- A member of a group has a run for nearly every message. Runs that are at most 16 offsets apart share a read, which is cheaper.
 create function leat_core.erased_offsets(channel integer, firsts bigint[], sizes integer[], point text, paused_after bigint)
 returns table (first_offset bigint, end_offset bigint)
 language sql stable as $$
     select lower(e.offsets), upper(e.offsets)
     from unnest((
         select range_agg(int8range(m.stream_offset, m.stream_offset + 1))
-        from unnest(firsts, sizes) r (first, size), leat_core.stream_contents(channel, r.first, r.size) m
-        where m.payload is null and m.own_headers ? 'leat-erased'
+        from (
+            select range_agg(int8range(r.first, r.first + r.size)), range_agg(int8range(r.first - 16, r.first + r.size))
+            from unnest(firsts, sizes) r (first, size)
+        ) a (runs, spans)
+        cross join unnest(a.spans) s (span)
+        cross join leat_core.stream_contents(channel, lower(s.span) + 16, (upper(s.span) - lower(s.span) - 16)::integer) m
+        where m.payload is null and m.own_headers ? 'leat-erased' and a.runs @> m.stream_offset
           and (point is null or exists (
               select from leat_core.rare_events('{point.altered}', array[channel], paused_after) p
               where p.data ->> 'point' = point and p.data ->> 'paused' <> ''))
