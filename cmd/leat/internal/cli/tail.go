@@ -95,12 +95,17 @@ func tail(c *call, config client.SubscribeConfig, count int) error {
 		}
 	}
 	if !c.machineReadable {
+		wasStandby := false
 		config.OnAssigned = func(partitions []int) {
-			if len(partitions) == 0 {
+			switch {
+			case len(partitions) == 0:
 				n.printf("waiting as a standby: another reader has point %s", config.Point)
-			} else {
+			case config.Partitions > 1:
 				n.printf("partitions %d", partitions)
+			case wasStandby:
+				n.printf("took over point %s", config.Point)
 			}
+			wasStandby = len(partitions) == 0
 		}
 	}
 	return printStream(c, config, count)
