@@ -134,10 +134,12 @@ func (in *insertion) rowSQL(n int, lookUp bool) (inserts, isNew string) {
 		isNew += ` or case when ` + serializableSQL + ` then false else exists (select from ` + table + `
 			where consumer = $2::text and message in ('origin:' || ` + text + `, 'copy:' || ` + text + `)) end`
 	}
-	if r.role == originRow {
+	switch r.role {
+	case originRow:
 		isNew = added + " or " + insert("note", "$2::text, 'origin:' || "+text, isNew)
-	} else if r.role == sharedRow {
+	case sharedRow:
 		insert("note", "$2::text, 'copy:' || "+text, added)
+	default: // the other rows need no note
 	}
 	return inserts, isNew
 }

@@ -108,8 +108,9 @@ func (j *job) handle(ctx context.Context, d api.Delivery) error {
 	}
 	_, binary := value.([]byte)
 	text, err := json.Marshal(value)
-	emit("end", eventFields{"id": d.MessageID, "key": d.RoutingKey, "raw": d.Bytes(), "binary": binary, "json": string(text),
-		"headers": string(d.Headers)})
+	emit("end", eventFields{
+		"id": d.MessageID, "key": d.RoutingKey, "raw": d.Bytes(), "binary": binary, "json": string(text), "headers": string(d.Headers),
+	})
 	return err
 }
 
