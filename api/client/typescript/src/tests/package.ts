@@ -79,7 +79,7 @@ test('the package works in a new folder, as its README says', async () => {
     tool('tsc', '--strict', '--skipDefaultLibCheck', '--module', 'commonjs', 'required.ts'),
     // TypeScript 5 resolves CommonJS in this way by default, which ignores the package's exports.
     tool(
-      'tsc6',
+      '../typescript/bin/tsc', // version 6; version 7 has no such mode
       ...'--noEmit --skipLibCheck --module commonjs --moduleResolution node10 --ignoreDeprecations 6.0 required.ts'.split(' '),
     ),
     tool('jest', '--no-cache', '--config', '{"fakeTimers":{"enableGlobally":true}}'),

@@ -40,7 +40,7 @@ test("each of the client's own statements warns after a minute, and goes on", as
       await setImmediate()
       statements++
       t.mock.timers.tick(delay)
-      return { command: '', rowCount: 1, rows: [{ id: '1', prefix: '', a: 'true' }] }
+      return { command: '', rowCount: 1, rows: [{ id: '1', prefix: '', new0: 'true' }] }
     }
     assert.equal(await new Inbox('billing').once({ query }, 'order', () => t.mock.timers.tick(600_000)), true)
     t.mock.timers.tick(600_000)
