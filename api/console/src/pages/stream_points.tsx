@@ -334,7 +334,9 @@ function Preview({ stream, from, point }: { stream: string; from: string; point?
         const start = messages[0]?.offset ?? end
         // Without the offset below, the broker gets the time itself, and judges it by its own clock.
         if (messages.length === 0 && !/^\d*$/.test(from) && Date.parse(from) > Date.now()) {
-          return <Note kind="warn">This time is in the future, so the broker will refuse it. Check the date and the time zone.</Note>
+          return (
+            <Note kind="warn">This time is in the future, so the broker will refuse it. Check the date and the time zone.</Note>
+          )
         }
         return (
           <>
