@@ -68,7 +68,9 @@ type assignment struct {
 
 // handleBatch calls the handler for a batch. If that fails, it retries message by message to find the one at fault.
 func (p failureReporter) handleBatch(ctx context.Context, batch []Message) error {
-	if len(p.revoked) > 0 {
+	running := handled.StreamBatchIn(ctx).(*runningBatch)
+	if i := slices.IndexFunc(batch, p.isRevoked); i >= 0 {
+		running.giveUp(batch[i].Offset)
 		batch = slices.DeleteFunc(slices.Clone(batch), p.isRevoked)
 	}
 	if len(batch) > 1 {
@@ -89,6 +91,7 @@ func (p failureReporter) handleBatch(ctx context.Context, batch []Message) error
 		}
 		switch err := p.retryMessage(ctx, m); {
 		case errors.Is(err, errAssignmentLost):
+			running.giveUp(m.Offset)
 		case isCleanStop(err):
 			stop = err // the whole batch counts as handled, so finish it before stopping
 		case err != nil:

@@ -2,6 +2,7 @@ package client
 
 import (
 	"errors"
+	"math"
 	"slices"
 
 	"leat/eventstore/domain"
@@ -45,6 +46,26 @@ type runningBatch struct {
 	firstSeq     int // the sequence number of its first buffer entry
 	messages     []Message
 	withdrawn    <-chan struct{}
+	givenUpFrom  domain.Offset // the messages from here on were not handled, even if the handler returns nil
+}
+
+func newRunningBatch(s *subscription, firstSeq int, messages []Message, withdrawn <-chan struct{}) *runningBatch {
+	return &runningBatch{subscription: s, firstSeq: firstSeq, messages: messages, withdrawn: withdrawn, givenUpFrom: math.MaxInt64}
+}
+
+// giveUp notes that the message at this offset and the later ones are no longer this reader's.
+func (b *runningBatch) giveUp(offset domain.Offset) { b.givenUpFrom = min(b.givenUpFrom, offset) }
+
+// rememberFinished follows a handler's success.
+func (b *runningBatch) rememberFinished() {
+	s := b.subscription
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i := range b.messages {
+		if m := &b.messages[i]; m.Offset < b.givenUpFrom {
+			s.finished.add(m)
+		}
+	}
 }
 
 func (b *runningBatch) Withdrawn() <-chan struct{} { return b.withdrawn }
@@ -69,5 +90,6 @@ func (b *runningBatch) AwaitTurn(offset domain.Offset) (bool, error) {
 			return false, errEndedWhileWaiting
 		}
 	}
+	b.giveUp(offset)
 	return false, nil
 }

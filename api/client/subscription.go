@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -64,6 +65,7 @@ type subscription struct {
 	// nextReceiveOffset is the offset after the last received message. It applies only outside a consumer group.
 	nextReceiveOffset domain.Offset
 	offsetChecker     offsetChecker
+	finished          finishedOffsets
 	// handledBelow maps each partition lease to the offset below which all messages were handled. Outside a consumer group, the
 	// only key is the zero lease.
 	handledBelow     map[domain.Lease]domain.Offset
@@ -237,6 +239,9 @@ func (s *subscription) enqueueMessages(messages []api.StreamMessage, next domain
 		}
 		s.addEntry(bufferEntry{message: m, key: m.RoutingKey, logID: s.logID, epoch: s.epoch, pointGeneration: s.pointGeneration, readerID: s.readerID, nextOffset: m.Offset + 1, session: s.sessionCount})
 		s.nextReceiveOffset = max(s.nextReceiveOffset, m.Offset+1)
+		if s.inGroup && s.partitionCount == 1 {
+			s.finished.receive(new(s.entries[len(s.entries)-1].toMessage()))
+		}
 	}
 	if err := s.offsetChecker.checkNextOffset(next); err != nil {
 		return &permanentError{err}
@@ -320,8 +325,13 @@ func (s *subscription) startHandlers(ctx context.Context, stop context.CancelCau
 				if len(batch) == 0 {
 					return
 				}
-				running := &runningBatch{subscription: s, firstSeq: number, messages: batch, withdrawn: withdrawn}
-				s.runHandler(handled.WithStreamBatch(ctx, running), number, batch, stop)
+				n := s.countFinished(batch)
+				if n > 0 {
+					s.recordResult(ctx, number, batch[:n], nil)
+				}
+				if n < len(batch) {
+					s.runHandler(ctx, newRunningBatch(s, number+n, batch[n:], withdrawn), stop)
+				}
 			}
 		})
 	}
@@ -372,11 +382,26 @@ func (s *subscription) takeBatch() (number int, batch []Message, withdrawn <-cha
 	return number, batch, s.invalidated
 }
 
+// countFinished returns how many messages at the start of a batch were handled under an earlier lease.
+func (s *subscription) countFinished(batch []Message) (n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for n < len(batch) && s.finished.has(&batch[n]) {
+		n++
+	}
+	return n
+}
+
 // runHandler runs the handler for a batch of successive entries. It calls stop after an error.
-func (s *subscription) runHandler(ctx context.Context, number int, batch []Message, stop context.CancelCauseFunc) {
+func (s *subscription) runHandler(ctx context.Context, running *runningBatch, stop context.CancelCauseFunc) {
+	ctx = handled.WithStreamBatch(ctx, running)
+	batch := slices.Clone(running.messages) // the handler may change it
 	err := errGoexit
 	defer func() {
-		s.recordResult(ctx, number, batch, err)
+		if err == nil {
+			running.rememberFinished()
+		}
+		s.recordResult(ctx, running.firstSeq, batch, err)
 		if err != nil {
 			stop(err)
 		}

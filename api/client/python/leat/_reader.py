@@ -53,6 +53,8 @@ class Item:
     in_thread: bool = False
     """whether a thread has it, which nothing can cancel"""
     cancelled: bool = False
+    given_up: bool = False
+    """whether it was left unhandled because it is no longer this reader's; only subscriptions set it"""
     begun: bool = False
     """whether its task has got as far as the handler; only consumers set it"""
     received: float = 0.0

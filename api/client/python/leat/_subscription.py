@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from leat._errors import Error, Stop, is_release, refusal
 from leat._failures import NEEDS, EndedInBatch, Withdrawn, until_given_up
+from leat._finished import Finished
 from leat._message import Message, read
 from leat._reader import Item, Reader, Work, log
 from leat._transport import is_transient
@@ -81,6 +82,7 @@ class Subscription(Reader):
         """assignments that the broker has rejected. Their buffered messages must not overtake a failed one"""
         self.erased: set[int] = set()
         """the ids of messages that were erased after their batch had begun"""
+        self.finished = Finished()
         self.group = False
         self.active: bool | None = None
         """whether this member has a partition; None before its first assignment"""
@@ -171,6 +173,8 @@ class Subscription(Reader):
                 raise EndedInBatch
             await asyncio.wait({self.resumed, self.stopped, withdrawn}, return_when=asyncio.FIRST_COMPLETED)
         if withdrawn.done():
+            for item in self.running:
+                item.given_up |= item.message.offset >= message.offset
             raise Withdrawn
 
     def _note_role(self, active: bool) -> None:
@@ -247,6 +251,8 @@ class Subscription(Reader):
             item = Item(message, message.key if self.work.concurrency > 1 else None, undecodable)
             self.progress[fields.get("lease", "")].append(item)
             self.push(item)
+            if self.group and self.partition_count == 1:
+                self.finished.receive(message)
         self.seen = next
         if not self.group and next > self.received:
             self.received = next
@@ -300,10 +306,19 @@ class Subscription(Reader):
 
     async def handle(self, batch: list[Item]) -> BaseException | None:
         self.erased.clear()
-        if not self.report_failures:
-            return await self._call_handler(batch)
+        if not (batch := [item for item in batch if item.message not in self.finished]):
+            return None
+        result = await (self._apply_policy(batch) if self.report_failures else self._call_handler(batch))
+        for item in batch:
+            if result is None and not item.given_up:
+                self.finished.add(item.message)
+        return result
+
+    async def _apply_policy(self, batch: list[Item]) -> BaseException | None:
         withdrawn = self.withdrawn
-        batch = [item for item in batch if tenure(item) not in self.revoked]
+        for item in batch:
+            item.given_up = tenure(item) in self.revoked
+        batch = [item for item in batch if not item.given_up]
         if len(batch) > 1:
             result = await self._call_handler(batch)
             if result is None or isinstance(result, Stop | SystemExit | KeyboardInterrupt) or self.stopped.done():
@@ -313,6 +328,7 @@ class Subscription(Reader):
         stop = None
         for item in batch:  # one by one, to find the message that fails
             if tenure(item) in self.revoked:
+                item.given_up = True
                 continue
             attempt = functools.partial(self._attempt, item, withdrawn)
             stream = self.parameters["name"]
@@ -320,6 +336,7 @@ class Subscription(Reader):
                 self.client, stream, self.point, item.message, attempt, self.stopped, withdrawn
             )
             if isinstance(result, Withdrawn):
+                item.given_up = True
                 if not withdrawn.done():
                     self.revoked.add(tenure(item))
             elif isinstance(result, Stop):

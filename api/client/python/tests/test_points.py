@@ -285,6 +285,48 @@ def a_member_without_a_connection_starts_no_handler(s: Stage) -> None:
     assert old.says(2, "end", "id") == ids[:1] + later
 
 
+def a_reconnect_repeats_nothing(s: Stage, **options: object) -> None:
+    """The broker gets no ack, so it sends everything again, and one handler outlasts the connection."""
+    s.declare("stream")
+    lost = s.gate.with_suffix(".lost")
+    ids = s.publish("", "", key="a", until=str(lost)) + s.publish("", "", key="b", until=str(s.gate))
+    ids += s.publish("", key="a")
+    network = s.network()
+    reader = s.start("subscribe", url=network.url, **options)
+    reader.says(1, "begin", "id")
+    network.forget()
+    lost.touch()
+    eventually(lambda: ids[2] in reader.said("begin", "id"))
+    network.subscribed.clear()
+    network.cut()
+    assert network.subscribed.wait(60)
+    s.gate.touch()
+    s.api.wait_for_point(s.channel, "p", 4, wait=30)
+    assert sorted(reader.said("begin", "id")) == ids
+
+
+def a_reconnect_repeats_no_batch(s: Stage) -> None:
+    a_reconnect_repeats_nothing(s, batch=2, report=True)
+
+
+def a_reconnect_repeats_no_concurrent_handler(s: Stage) -> None:
+    a_reconnect_repeats_nothing(s, concurrency=2)
+
+
+def a_reconnect_repeats_a_failed_message(s: Stage) -> None:
+    s.declare("stream")
+    s.call("PUT", POINT, {"singleActive": True})
+    ids = s.publish("") + s.publish("throw", until=str(s.gate)) + s.publish("")
+    network = s.network()
+    reader = s.start("subscribe", report=True, url=network.url)
+    reader.says(2, "begin", "id")
+    network.subscribed.clear()
+    network.cut()
+    assert network.subscribed.wait(60)
+    s.gate.touch()
+    assert reader.says(3, "begin", "id")[:3] == [*ids[:2], ids[1]]
+
+
 def a_manual_commit_outlasts_a_reconnect(s: Stage) -> None:
     s.declare("stream")
     s.call("PUT", POINT, {"singleActive": True})
@@ -364,6 +406,10 @@ def a_reconnect_before_the_first_message_skips_nothing(s: Stage) -> None:
         a_standby_replaces_a_disconnected_reader,
         a_disconnect_ends_the_backoff,
         a_member_without_a_connection_starts_no_handler,
+        a_reconnect_repeats_nothing,
+        a_reconnect_repeats_no_batch,
+        a_reconnect_repeats_no_concurrent_handler,
+        a_reconnect_repeats_a_failed_message,
         a_manual_commit_outlasts_a_reconnect,
         a_member_stops_cleanly_just_after_a_split,
         failed_attempts_and_parked_messages_are_logged,

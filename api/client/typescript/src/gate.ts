@@ -14,6 +14,8 @@ export interface Gate {
    * subscription ends. The batch's messages before this one must be finished, because a pause or the end commits them.
    */
   awaitTurn(message: { offset: number }): Promise<boolean>
+  /** Notes that this message and the batch's later ones stay unhandled, because they are no longer this reader's. */
+  giveUp(message: { offset: number }): void
   /** Returns a message of the batch as it is now: it may have been erased since the handler got it. */
   current<M extends { messageId: number }>(message: M): M
 }

@@ -61,6 +61,10 @@ export class FailurePolicy<T> {
 
   private async handle(batch: StreamMessage<T>[], gate: Gate): Promise<void> {
     const messages = batch.filter((message) => !this.revoked.has(tenure(message)))
+    const revoked = batch.find((message) => this.revoked.has(tenure(message)))
+    if (revoked) {
+      gate.giveUp(revoked)
+    }
     try {
       if (messages.length > 1) {
         await this.callHandler([...messages], gate) // a copy, because the handler may sort it or take messages out
@@ -81,7 +85,11 @@ export class FailurePolicy<T> {
       if (messages.length > 1) {
         await turn()
       }
-      if (!this.revoked.has(tenure(message)) && !(await this.one(message, gate)) && !gate.withdrawn.aborted) {
+      if (this.revoked.has(tenure(message)) || (await this.one(message, gate))) {
+        continue
+      }
+      gate.giveUp(message)
+      if (!gate.withdrawn.aborted) {
         this.revoked.add(tenure(message)) // this reader lost the partition and cannot commit, so skip its other messages
       }
     }

@@ -1,5 +1,6 @@
 import { atLeastOne } from './consumer.js'
 import { LeatError, refusal } from './error.js'
+import { Finished } from './finished.js'
 import { endedInBatch, type Gate } from './gate.js'
 import { opened, type Received, unopened } from './payload.js'
 import { Reader } from './reader.js'
@@ -59,6 +60,8 @@ interface Item<T> {
   next: number
   /** Marks the item as obsolete once the point is reset or a group member reconnects. */
   era: number
+  /** Whether it was left unhandled because it is no longer this reader's. */
+  givenUp?: boolean
 }
 
 /** Yields batches. One counts as handled when the loop asks for the next. */
@@ -90,6 +93,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private running: Item<T>[] = []
   /** By id: the messages of the running batch that were erased after it had begun. */
   private readonly erased = new Map<number, StreamMessage<T>>()
+  private readonly finishedMessages = new Finished()
   /** The lost leases whose handovers the broker waits for. */
   private leaving: string[] = []
   private readonly windowBytes: number
@@ -159,6 +163,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   /** Returns the next messages, or none at the end. */
   async next(most: number): Promise<Item<T>[]> {
     for (let admitted = false; !this.finished && !this.options.signal?.aborted;) {
+      this.passFinished()
       let n = 0
       while (n < most && this.items[n]?.message) {
         n++
@@ -182,6 +187,20 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     return []
   }
 
+  /** Counts the next messages as handled if that has happened under an earlier lease. */
+  private passFinished(): void {
+    let n = 0
+    for (const { message } of this.items) {
+      if (!message || !this.finishedMessages.has(message)) {
+        break
+      }
+      n++
+    }
+    if (n > 0) {
+      this.handled(this.items.splice(0, n))
+    }
+  }
+
   private changed(): Promise<void> {
     return new Promise((resolve) => {
       this.wake = resolve
@@ -195,6 +214,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       withdrawn,
       isPaused: () => Boolean(this.paused),
       awaitTurn: ({ offset }) => this.awaitTurn(offset, withdrawn),
+      giveUp: ({ offset }) => this.giveUp(offset),
       current: <M extends { messageId: number }>(message: M) => (this.erased.get(message.messageId) as M | undefined) ?? message,
     }
   }
@@ -210,7 +230,16 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       }
       await this.changed()
     }
+    if (withdrawn.aborted) {
+      this.giveUp(offset)
+    }
     return !withdrawn.aborted
+  }
+
+  private giveUp(offset: number): void {
+    for (const item of this.running) {
+      item.givenUp ||= item.next > offset
+    }
   }
 
   /** Ends the running batch. */
@@ -220,7 +249,10 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   }
 
   private handled(items: Item<T>[]): void {
-    for (const { lease, next, era } of items) {
+    for (const { message, lease, next, era, givenUp } of items) {
+      if (message && !givenUp) {
+        this.finishedMessages.add(message)
+      }
       if (era === this.era) {
         this.done.set(lease, next)
       }
@@ -380,6 +412,9 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       this.received = Math.max(this.received, offset + 1)
       const message = Object.assign(unopened<T, Schemas['StreamMessage']>(wire), place)
       this.items.push({ message, lease, next: offset + 1, era })
+      if (this.leases && this.partitionCount === 1) {
+        this.finishedMessages.receive(message)
+      }
     }
     this.seen = next
     if (!this.leases && next > this.received) {
