@@ -192,7 +192,7 @@ begin
     if first > 0 and not (exists (select from leat.log_gaps)
         and exists (select from leat_core.logged_keys(channel, 9223372036854775807) k where k.version is not null))
     then
-        raise exception 'cannot be switched on, because the stream has lost its messages before offset %, so update would decide on a part of a history. '
+        raise exception 'cannot be switched on, because retention has trimmed the messages before offset %, so update would decide on a part of a history. '
             'Republish the whole history into a new versioned stream', first using errcode = 'LE003', column = 'versioned';
     end if;
     insert into leat.stream_keys (channel_id, routing_key, version, stream_offset, message_id, origin_id, copied)
