@@ -24,7 +24,7 @@ func (w *Writer) appendCell(row []byte, value any) ([]byte, error) {
 	case nil:
 		return row, nil
 	case *string:
-		return appendText(row, *v), nil
+		return w.appendText(row, *v), nil
 	case *time.Time: // of a fixed width, so that it also sorts as text
 		return v.UTC().AppendFormat(row, "2006-01-02T15:04:05.000000Z"), nil
 	case *int, *int64, *domain.Position, *domain.MessageID, *domain.Offset: // most numbers need no JSON encoder
@@ -33,7 +33,7 @@ func (w *Writer) appendCell(row []byte, value any) ([]byte, error) {
 		}
 	case *json.RawMessage:
 		if bytes.HasPrefix(*v, []byte("{")) {
-			return appendQuoted(append(row, '"'), *v), nil
+			return appendQuoted(append(row, '"'), defuse(*v, w.otherSeparator)), nil
 		}
 	}
 	data, err := api.Append(w.json[:0], value)
@@ -44,11 +44,11 @@ func (w *Writer) appendCell(row []byte, value any) ([]byte, error) {
 		return row, err
 	case data[0] == '"':
 		err = json.Unmarshal(data, &text)
-		return appendText(row, text), err
+		return w.appendText(row, text), err
 	case data[0] == '[', data[0] == '{':
-		return appendQuoted(append(row, '"'), data), nil
+		return appendQuoted(append(row, '"'), defuse(data, w.otherSeparator)), nil
 	case len(data) > maxDigits && !bytes.ContainsRune(data, '.'):
-		return appendText(row, string(data)), nil
+		return w.appendText(row, string(data)), nil
 	case w.separator == ';': // in these regions, 1.5 is a date
 		return append(row, bytes.ReplaceAll(data, []byte("."), []byte(","))...), nil
 	default:
@@ -64,7 +64,7 @@ const (
 var (
 	// interpreted matches text that a spreadsheet program would take for a formula, a truth value, a number, an amount or
 	// a date. It also matches a leading apostrophe, so that a reader can always remove one.
-	interpreted = regexp.MustCompile(`(?i)^(['\t\r\n]|\s*[=+\-@＝＋－＠]|\s*(true|false)\s*$|` +
+	interpreted = regexp.MustCompile(`(?i)^(['\t\r\n]|\s*[` + formulaSigns + `]|\s*(true|false)\s*$|` +
 		`[\s(.,\p{Sc}]*(` + months + `[\s./-]*)?\d([\d\s().,:/%+\-et\p{Sc}]|[ap]m|` + months + `)*$)`)
 	// interpretedStarts are the first three letters of the words with which such text can begin.
 	interpretedStarts = strings.Split(shortMonths+"|tru|fal", "|")
@@ -73,7 +73,7 @@ var (
 )
 
 // appendText appends a quoted cell. Quotes alone do not keep text from being interpreted, but an apostrophe does.
-func appendText(row []byte, text string) []byte {
+func (w *Writer) appendText(row []byte, text string) []byte {
 	if text == "" {
 		return row
 	}
@@ -81,7 +81,7 @@ func appendText(row []byte, text string) []byte {
 	if mayBeInterpreted(text) && interpreted.MatchString(text) && !plainNumber.MatchString(text) {
 		row = append(row, '\'')
 	}
-	return appendQuoted(row, text)
+	return appendQuoted(row, defuse(text, w.otherSeparator))
 }
 
 // appendQuoted appends the text of a cell whose quote is open, and closes that.

@@ -22,20 +22,22 @@ const byteOrderMark = "\ufeff"
 
 // Writer writes one table. It keeps no rows.
 type Writer struct {
-	to        io.Writer
-	separator byte
-	columns   []column // nil until the header is written
-	notes     []string
-	buffer    []byte // reused by each call of Write
-	json      []byte // reused for each cell that holds JSON
+	to             io.Writer
+	separator      byte
+	otherSeparator rune     // that of the other kind of region
+	columns        []column // nil until the header is written
+	notes          []string
+	buffer         []byte // reused by each call of Write
+	json           []byte // reused for each cell that holds JSON
 }
 
 // NewWriter returns a Writer. It writes nothing before the first call of Write.
-func NewWriter(to io.Writer) *Writer { return &Writer{to: to, separator: ','} }
+func NewWriter(to io.Writer) *Writer { return &Writer{to: to, separator: ',', otherSeparator: ';'} }
 
-// NewSemicolonWriter returns a Writer for regions with a decimal comma, where Excel splits rows at semicolons. One file
-// cannot serve both kinds of region, because quotes protect a text only if they follow the separator that Excel expects.
-func NewSemicolonWriter(to io.Writer) *Writer { return &Writer{to: to, separator: ';'} }
+// NewSemicolonWriter returns a Writer for regions with a decimal comma, where Excel splits rows at semicolons.
+func NewSemicolonWriter(to io.Writer) *Writer {
+	return &Writer{to: to, separator: ';', otherSeparator: ','}
+}
 
 // Write writes a row for each struct of a slice. The first call also writes the header, even if its slice is empty.
 // All slices must have the same type.
@@ -88,7 +90,7 @@ func (w *Writer) End(failure error) error {
 	}
 	var text []byte
 	for _, note := range w.notes {
-		text = endRow(append(appendText(text, "INCOMPLETE: "+note), strings.Repeat(string(w.separator), len(w.columns))...))
+		text = endRow(append(w.appendText(text, "INCOMPLETE: "+note), strings.Repeat(string(w.separator), len(w.columns))...))
 	}
 	_, err := w.to.Write(text)
 	return cmp.Or(failure, err)
