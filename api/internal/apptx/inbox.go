@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"leat/api"
@@ -18,8 +16,6 @@ import (
 type Inbox struct {
 	table                         string // quoted identifier
 	consumer, bookkeepingConsumer string // bookkeepingConsumer names the bookkeeping rows
-	hasSelectPrivilege            atomic.Bool
-	warnOnce                      sync.Once
 }
 
 // NewInbox returns the inbox of a consumer. The table defaults to leat_inbox.
@@ -85,9 +81,6 @@ func (b *Inbox) record(ctx context.Context, q Query, e Entry) (first bool, txID 
 	if e.Keys[0] == "" { // all messages that lack their key would count as one
 		return false, 0, errors.New("the id is empty")
 	}
-	if err := b.checkReadable(ctx, q); err != nil {
-		return false, 0, err
-	}
 	in := insertion{inbox: b, query: q, kind: e.Kind, rows: e.rows()}
 	if first, err = in.run(ctx, e.Log); err != nil {
 		return false, 0, err
@@ -97,23 +90,6 @@ func (b *Inbox) record(ctx context.Context, q Query, e Entry) (first bool, txID 
 			"consumer", b.consumer, "message", e.Message.ID)
 	}
 	return first, in.txID, nil
-}
-
-func (b *Inbox) checkReadable(ctx context.Context, q Query) error {
-	if b.hasSelectPrivilege.Load() {
-		return nil
-	}
-	var readable bool
-	err := q.Row(ctx, `-- inbox.readable
-		select has_table_privilege($1::text, 'select')`, b.table).Scan(&readable)
-	if readable {
-		b.hasSelectPrivilege.Store(true)
-	} else if err == nil {
-		b.warnOnce.Do(func() {
-			slog.WarnContext(ctx, "without SELECT on its table, the inbox cannot tell logs apart", "table", b.table)
-		})
-	}
-	return err
 }
 
 // Prune forgets the entries that are older than age, and returns their number. It keeps a row until its notes are that old

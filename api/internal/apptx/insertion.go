@@ -44,7 +44,7 @@ type insertion struct {
 // run reports whether the entry is new. It takes one statement for a new entry, unless that has a log and the transaction
 // is serializable.
 func (in *insertion) run(ctx context.Context, log domain.LogID) (first bool, err error) {
-	if log == "" || !in.inbox.hasSelectPrivilege.Load() {
+	if log == "" {
 		err = in.insertRows(ctx, false, "")
 	} else {
 		err = in.insertInLog(ctx, string(log))
@@ -163,7 +163,7 @@ func (in *insertion) belongsToAnother(ctx context.Context, r *row) (bool, error)
 
 // shareNumber reports whether a number that has a row is new all the same, because that row stands for the other kind.
 func (in *insertion) shareNumber(ctx context.Context, r *row) (bool, error) {
-	if !in.isTagged(r) || *in.prefix != "" || !in.inbox.hasSelectPrivilege.Load() {
+	if !in.isTagged(r) || *in.prefix != "" {
 		return false, nil
 	}
 	other := MessageID
@@ -182,10 +182,9 @@ func (in *insertion) shareNumber(ctx context.Context, r *row) (bool, error) {
 	return added, err
 }
 
-// hasNote reports whether a bookkeeping row exists. In a serializable transaction, or without the privilege,
-// it does so without a read.
+// hasNote reports whether a bookkeeping row exists. In a serializable transaction, it does so without a read.
 func (in *insertion) hasNote(ctx context.Context, note string) (bool, error) {
-	if !in.serializable && in.inbox.hasSelectPrivilege.Load() {
+	if !in.serializable {
 		return hasRow(in.query.Row(ctx, `-- inbox.hasNote
 			select 1 from `+in.inbox.table+` where consumer = $1 and message = $2`, in.inbox.bookkeepingConsumer, note))
 	}

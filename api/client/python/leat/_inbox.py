@@ -23,7 +23,6 @@ COLUMNS = """consumer text not null, message text not null, at timestamptz not n
 MISSING = """select 1 where to_regclass(
     case when strpos(%(table)s, '"."') = 0 then quote_ident(current_schema()) || '.' else '' end || %(table)s) is null"""
 """a table of this name in a later schema of the search path is another inbox"""
-READABLE = "select 1 where has_table_privilege(%(table)s::text, 'select')"
 IS_SERIALIZABLE = "current_setting('transaction_isolation') = 'serializable'"
 FIND_PREFIX = """case when not SERIALIZABLE then (
     select case count(*) when 2 then '' when 1 then %(log)s::text || ':' end from {0}
@@ -98,7 +97,6 @@ class Statements:
         if not consumer:
             raise ValueError("the consumer of an inbox needs a name")
         self._consumer, self._table = consumer, Table(table)
-        self._readable: bool | None = None
 
     def _transaction(self, connection: Any) -> Transaction:
         tx = Transaction(adapt(connection))
@@ -149,19 +147,13 @@ class Statements:
 
     async def _enter(self, tx: Transaction, message: Message | None, key: Key | None) -> tuple[bool, int]:
         """Records a message or its business key. Returns whether it is new, and the ID of the transaction."""
-        if not self._readable:
-            known, self._readable = self._readable is not None, bool(await self._query(tx, READABLE))
-            if not self._readable and not known:
-                log.warning(
-                    "inbox %s: without SELECT on %s, it cannot tell logs apart", self._consumer, self._table.name
-                )
         kind = "id" if key is None else "key"
-        log_id = getattr(message, "log", "") if key is None and self._readable else ""
+        log_id = getattr(message, "log", "") if key is None else ""
         rows = rows_of(message, None if key is None else str(key))
         shapes = tuple((row.role, kind if is_number(row.text) else "") for row in rows)
         values = {"log": log_id} | {f"row{n}": row.text for n, row in enumerate(rows)}
         [[prefix, serializable, id, *added]] = await self._query(tx, insertion(shapes, bool(log_id)), prefix="", **values)
-        has = partial(self._has, tx, may_read=bool(self._readable) and not serializable)
+        has = partial(self._has, tx, may_read=not serializable)
         if prefix is None:
             prefix = "" if await has(f"log:{log_id}") else f"{log_id}:"
             [[_, _, _, *added]] = await self._query(tx, insertion(shapes, False), prefix=prefix, **values)
@@ -189,7 +181,7 @@ class Statements:
                 return True
         elif row.decides and row.role != "exclusive" and await has(f"copy:{prefix}{row.text}"):
             return await add("origin")
-        if prefix or not is_number(row.text) or not self._readable:
+        if prefix or not is_number(row.text):
             return False
         is_new = await has(f"{'key' if kind == 'id' else 'id'}:{row.text}") and await add(kind)
         if is_new and row.role != "exclusive":

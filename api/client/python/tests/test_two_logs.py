@@ -140,9 +140,9 @@ def a_recalled_message_is_processed_once_more(s: Stage, _: Broker) -> None:
     assert republish(ids=[keyed]) == 2 and worker.err.read_text().count("--again") == 2
     assert [republish(ids=[id], again=True) for id in (order, order, keyed)] == [3, 4, 5]
     model.sql("alter table {0}.leat_inbox owner to current_user; grant insert on {0}.leat_inbox to {0}")
-    [plain] = queue.publish("apply")
-    assert settled(8) == 6 and "without SELECT" in worker.err.read_text()
-    assert republish(ids=[plain], again=True) == 7
+    queue.publish("apply")
+    eventually(lambda: "permission denied" in worker.err.read_text())
+    assert len(model.sql(APPLIED)) == 5, "without SELECT, the inbox could take the message for one of another log"
 
 
 @pytest.mark.parametrize(

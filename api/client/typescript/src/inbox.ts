@@ -38,7 +38,6 @@ export class Inbox {
   private readonly table: string
   /** The consumer name of the bookkeeping rows. */
   private readonly notes: string
-  private readable?: boolean
 
   /**
    * @param consumer each handler of the same messages needs its own name.
@@ -147,22 +146,15 @@ export class Inbox {
 
   /** Records a message or its business key. Resolves to whether it is new, and to the ID of the transaction. */
   private async enter(sql: Sql, message: Message, key?: string): Promise<{ first: boolean; id: unknown }> {
-    if (!this.readable) {
-      const readable = (await sql(`select 1 where has_table_privilege($1::text, 'select')`, [this.table])).length > 0
-      if (!readable && this.readable === undefined) {
-        console.warn(`leat: inbox ${this.consumer}: without SELECT on ${this.table}, it cannot tell logs apart`)
-      }
-      this.readable = readable
-    }
     const kind = key ? 'key' : 'id'
-    const log = key || !this.readable ? undefined : message.log
+    const log = key ? undefined : message.log
     const rows = await rowsOf(message, key)
     const insert = async (lookUp: boolean, logOrPrefix: string) => {
       const values = [this.consumer, this.notes, logOrPrefix, ...rows.map(({ text }) => text)]
       return (await sql(insertion(this.table, rows, kind, lookUp), values))[0] as Row
     }
     let result = await insert(Boolean(log), log || '')
-    const has = (note: string) => this.has(sql, note, Boolean(this.readable) && result.serializable !== 'true')
+    const has = (note: string) => this.has(sql, note, result.serializable !== 'true')
     if (result.prefix === null) {
       result = await insert(false, (await has(`log:${log}`)) ? '' : `${log}:`)
     }
@@ -194,7 +186,7 @@ export class Inbox {
     } else if (row.decides && row.role !== 'exclusive' && (await has(`copy:${text}`))) {
       return this.note(sql, `origin:${text}`)
     }
-    if (!isNumber(text) || !this.readable) {
+    if (!isNumber(text)) {
       return false
     }
     const isNew = (await has(`${kind === 'id' ? 'key' : 'id'}:${text}`)) && (await this.note(sql, `${kind}:${text}`))
