@@ -67,15 +67,19 @@ func TestCredentialsRotate_System(t *testing.T) {
 	}
 }
 
-// The environment may be meant for other programs. Releases up to 1.5.0 ignored these variables, and started.
+// A protection that the environment asks for is given or refused, like one in the URL.
 func TestLibpqVariables(t *testing.T) {
+	const database = "postgres://db/shop?sslmode=require"
+	t.Setenv("PGSSLMINPROTOCOLVERSION", "TLSv1.3")
+	config, err := pgsession.Parse(database)
+	require.NoError(t, err)
+	require.EqualValues(t, tls.VersionTLS13, config.Pool.ConnConfig.TLSConfig.MinVersion)
+
 	t.Setenv("PGSSLCRL", "revoked.pem")
-	for _, version := range []string{"TLSv1", "TLSv1.3", "1.2"} {
-		t.Setenv("PGSSLMINPROTOCOLVERSION", version)
-		config, err := pgsession.Parse("postgres://db/shop?sslmode=require")
-		require.NoError(t, err)
-		require.Zero(t, config.Pool.ConnConfig.TLSConfig.MinVersion)
-	}
+	_, err = pgsession.Parse(database)
+	require.ErrorContains(t, err, "the environment variable PGSSLCRL is not supported")
+	_, err = pgsession.Parse(database + "&sslcrl=")
+	require.NoError(t, err, "the URL overrides the environment")
 }
 
 func TestLibpqParameters(t *testing.T) {

@@ -6,7 +6,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"os"
 	"slices"
@@ -38,15 +37,23 @@ func (p libpqParameters) take(name string) string {
 	return p[name]
 }
 
+// takeOrGetenv is take for a parameter whose default is an environment variable. source names the one that has the value.
+func (p libpqParameters) takeOrGetenv(name, variable string) (value, source string) {
+	if _, given := p[name]; given {
+		return p.take(name), "the parameter " + name
+	}
+	return os.Getenv(variable), "the environment variable " + variable
+}
+
 // applyLibpqParameters honors, ignores or refuses each of libpq's parameters that pgx does not know.
 func (c *Config) applyLibpqParameters(config *pgconn.Config) error {
 	p := libpqParameters(config.RuntimeParams)
 	for _, withoutEffect := range []string{"fallback_application_name", "gssdelegation", "gsslib", "sslcompression", "sslkeylogfile"} {
 		delete(p, withoutEffect)
 	}
-	for name := range unsupportedParameters {
-		if isDemand(p.take(name)) {
-			return fmt.Errorf("the parameter %s is not supported: remove it, and protect the connection with sslmode=verify-full", name)
+	for name, variable := range unsupportedParameters {
+		if value, source := p.takeOrGetenv(name, variable); isDemand(value) {
+			return fmt.Errorf("%s is not supported: remove it, and protect the connection with sslmode=verify-full", source)
 		}
 	}
 	balance := p.take("load_balance_hosts")
@@ -54,16 +61,6 @@ func (c *Config) applyLibpqParameters(config *pgconn.Config) error {
 		return errors.New("load_balance_hosts must be disable or random")
 	}
 	return errors.Join(c.applyTCPParameters(p, config), p.applyTLSVersions(config), p.applyHostAddresses(config))
-}
-
-// warnOfIgnoredVariables names the environment variables that ask for a protection which connections do not have. They are
-// not refused, because they may be meant for other programs.
-func (c *Config) warnOfIgnoredVariables(ctx context.Context) {
-	for _, variable := range slices.AppendSeq([]string{"PGSSLMINPROTOCOLVERSION"}, maps.Values(unsupportedParameters)) {
-		if isDemand(os.Getenv(variable)) {
-			c.Logger.WarnContext(ctx, "connections to the database do not support this environment variable, and ignore it", "variable", variable)
-		}
-	}
 }
 
 // applyTCPParameters configures Leat's end of the connections, and notes the same values for the server's end.
@@ -93,10 +90,18 @@ func (c *Config) applyTCPParameters(p libpqParameters, config *pgconn.Config) er
 
 func (p libpqParameters) applyTLSVersions(config *pgconn.Config) error {
 	versions := map[string]uint16{"": 0, "tlsv1": tls.VersionTLS10, "tlsv1.1": tls.VersionTLS11, "tlsv1.2": tls.VersionTLS12, "tlsv1.3": tls.VersionTLS13}
-	lowest, knownLowest := versions[strings.ToLower(p.take("ssl_min_protocol_version"))]
-	highest, knownHighest := versions[strings.ToLower(p.take("ssl_max_protocol_version"))]
-	if !knownLowest || !knownHighest {
-		return errors.New("ssl_min_protocol_version and ssl_max_protocol_version must be TLSv1, TLSv1.1, TLSv1.2 or TLSv1.3")
+	version := func(name, variable string) (uint16, error) {
+		value, source := p.takeOrGetenv(name, variable)
+		number, known := versions[strings.ToLower(value)]
+		if !known {
+			return 0, fmt.Errorf("%s must be TLSv1, TLSv1.1, TLSv1.2 or TLSv1.3", source)
+		}
+		return number, nil
+	}
+	lowest, badLowest := version("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION")
+	highest, badHighest := version("ssl_max_protocol_version", "PGSSLMAXPROTOCOLVERSION")
+	if err := errors.Join(badLowest, badHighest); err != nil {
+		return err
 	}
 	for _, secure := range tlsConfigs(config) {
 		secure.MinVersion, secure.MaxVersion = lowest, highest

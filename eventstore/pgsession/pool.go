@@ -61,7 +61,6 @@ limit 1`
 // the URL has pool_max_conns, it leaves half of the free connections to other brokers and programs. It returns the limit
 // that is too low for the configured pool, or nil. A pooler queues its clients itself, so no limit applies there.
 func (c *Config) Fit(ctx context.Context) (*Limit, error) {
-	c.warnOfIgnoredVariables(ctx)
 	conn, err := c.Connect(ctx, c.Pool.ConnConfig.RuntimeParams["application_name"])
 	if err != nil {
 		return nil, fmt.Errorf("connect to database: %w", err)
