@@ -47,8 +47,12 @@ func (c *cli) addFlags(cmd *cobra.Command) {
 
 // prepare completes and checks the flags that all commands share.
 func (c *cli) prepare(cmd *cobra.Command) (err error) {
-	warnOfRepeatedFlags(cmd, c.commandLine)
-	warnOfEmptyPeriod(cmd)
+	if err := checkRepeatedFlags(cmd, c.commandLine); err != nil {
+		return err
+	}
+	if err := checkPeriod(cmd); err != nil {
+		return err
+	}
 	if flag := cmd.Flags().Lookup("field"); flag != nil && flag.Changed {
 		if c.field, err = selectField(cmd, flag.Value.String()); err != nil {
 			return err

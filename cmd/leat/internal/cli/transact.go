@@ -4,7 +4,6 @@ import (
 	"encoding/json/jsontext"
 	"encoding/json/v2"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -46,7 +45,9 @@ func transactCommand(c *cli) *cobra.Command {
 		if err := json.Unmarshal(data, &transaction, wire.Any, json.RejectUnknownMembers(true), routeTimes); err != nil {
 			return usageErrorf(cmd, "the input is not a transaction: %v", explainJSONError(data, err))
 		}
-		warnOfNullVersions(c, data)
+		if err := checkNullVersions(cmd, data); err != nil {
+			return err
+		}
 		c.inheritCause()
 		result, err := c.broker.Transact(c.ctx(), transaction)
 		if err != nil {
@@ -70,23 +71,23 @@ func transactCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// warnOfNullVersions warns of each null in expectedVersions, which this command and its route read differently.
-func warnOfNullVersions(c *call, data []byte) {
+// checkNullVersions refuses a null in expectedVersions, which api.Transaction would read as 0, while the route skips its check.
+func checkNullVersions(cmd *cobra.Command, data []byte) error {
 	var transaction struct {
 		Publish []struct {
 			Channel          string            `json:"channel"`
 			ExpectedVersions map[string]*int64 `json:"expectedVersions"`
 		} `json:"publish"`
 	}
-	if json.Unmarshal(data, &transaction, wire.Any) != nil {
-		return
+	if err := json.Unmarshal(data, &transaction, wire.Any); err != nil {
+		return err
 	}
 	for _, part := range transaction.Publish {
 		for _, key := range slices.Sorted(maps.Keys(part.ExpectedVersions)) {
 			if part.ExpectedVersions[key] == nil {
-				c.warn(part.Channel, fmt.Sprintf("expectedVersions has null for %q, which this command reads as 0 (a new key), "+
-					"while POST /v1/transactions skips the check; write 0, or leave the key out", key))
+				return usageErrorf(cmd, "expectedVersions of %s has null for %q: write 0 for a new key, or leave the key out to skip the check", part.Channel, key)
 			}
 		}
 	}
+	return nil
 }
