@@ -59,6 +59,8 @@ type RecoverRequest struct {
 	All    bool               `json:"all,omitempty" doc:"recovers all dead letters, except those of keys whose circuit is not closed"`
 	TTL    Duration           `json:"ttl,omitempty" doc:"TTL of the recovered messages, replacing their original one; default 0s: the queue's messageTtl, if any"`
 	To     *string            `json:"to,omitempty" doc:"channel where the dead letters become new messages; default: their own queue, where they keep their ids"`
+
+	Overtake bool `json:"overtake,omitempty" doc:"with ids: let a message pass earlier dead letters of its FIFO key, which its circuit may deliver after it; otherwise that fails with would_overtake"`
 }
 
 // RecoverResult is the response to a recovery.
@@ -69,7 +71,7 @@ type RecoverResult struct {
 	Failed      []FailedMessage `json:"failed" nullable:"false" doc:"with ids: messages that stay as they were, and why"`
 	Position    domain.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
 
-	Warning string `json:"warning,omitempty" doc:"with ids: present if a recovered message overtakes earlier dead letters of its key, which its circuit may still deliver"`
+	Warning string `json:"warning,omitempty" doc:"with overtake: present if a recovered message overtakes earlier dead letters of its key, which its circuit may still deliver"`
 
 	ErrorQueues []string `json:"errorQueues,omitempty" nullable:"false" doc:"only if nothing was recovered: the queues to which this queue has moved its dead letters, and where they still wait; without those that the user may not see"`
 

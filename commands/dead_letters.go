@@ -77,7 +77,7 @@ select d.done, d.circuit_open, d.queue_full, d.kept, d.busy, d.remaining, coales
 from leat_core.settle_dead($1, $11::text::leat.event_kind, ` + deadLetterFilterSQL + `, $10, $12, nullif($13, ''), $14, nullif($15, '')) d`
 
 const settleDeadIDsSQL = `-- commands.settleDeadIDs
-select d.statuses, leat_core.overtaking_warning(d.overtaken), pg_sequence_last_value('leat.position_seq')
+select d.statuses, leat_core.check_overtaking(d.overtaken, $7), pg_sequence_last_value('leat.position_seq')
 from leat_core.settle_dead_ids($1, $3::text::leat.event_kind, $2, $4, nullif($5, ''), nullif($6, '')) d`
 
 // deadLetterCommand says what to do with the selected dead letters.
@@ -85,6 +85,7 @@ type deadLetterCommand struct {
 	eventKind     domain.Kind               // MessageRecovered, MessageRedriven or MessagePurged
 	ttl           pgtype.Interval           // TTL of the recovered or redriven messages
 	redriveTarget string                    // the channel that gets redriven messages
+	overtake      bool                      // messages that are recovered by ID may pass earlier dead letters
 	pageSize      int                       // messages in one transaction
 	afterCommit   func(...domain.ChannelID) // called with the queue after each commit that changed something; may be nil
 }
@@ -270,7 +271,7 @@ func (w *deadLetterJob) processIDs(ctx context.Context, named []domain.MessageID
 func (w *deadLetterJob) processIDsOnce(ctx context.Context, ids []int64) (busy []int64, err error) {
 	var statuses []int16
 	var warning string
-	args := []any{w.ch.ID, ids, string(w.eventKind), w.ttl, w.actor, w.redriveTarget}
+	args := []any{w.ch.ID, ids, string(w.eventKind), w.ttl, w.actor, w.redriveTarget, w.overtake}
 	if err := stmt.QueryRow(ctx, w.broker.env.Pool, settleDeadIDsSQL, args, &statuses, &warning, &w.result.Position); err != nil {
 		return nil, err
 	}

@@ -14,6 +14,8 @@ type RecoverRequest struct {
 	DeadLetters
 	To  string        // another channel, which gets them as new messages; "": their own queue, under the same ids
 	TTL time.Duration // counted from the recovery; 0: the queue's TTL, if any
+
+	Overtake bool // IDs may pass earlier dead letters of their FIFO key, which its circuit can still deliver after them
 }
 
 // redrivePageSize is how many dead letters go to another channel in one transaction. There,
@@ -22,8 +24,8 @@ const redrivePageSize = 10_000
 
 // Recover makes dead letters ready in their queue. They keep their ids, and their attempts
 // count from the start. A recovered message of a FIFO key comes before all newer messages.
-// IDs are recovered even if the circuit of their key is open. Filter and All skip keys
-// whose circuit is not closed.
+// IDs are recovered even if the circuit of their key is open, but fail as WouldOvertake if
+// they leave an earlier dead letter behind it. Filter and All skip keys whose circuit is not closed.
 //
 // With To, the messages go to another channel instead. There they are new messages with the
 // same origins, and they follow the links of the channel. Messages that no link takes stay
@@ -52,7 +54,7 @@ func (b Broker) Recover(ctx context.Context, req RecoverRequest) (DeadLettersRes
 	if err := f.Err(); err != nil {
 		return DeadLettersResult{}, err
 	}
-	cmd := deadLetterCommand{eventKind: eventstore.MessageRecovered, pageSize: b.deadLetterPageSize, afterCommit: b.env.Notifier.Committed}
+	cmd := deadLetterCommand{eventKind: eventstore.MessageRecovered, overtake: req.Overtake, pageSize: b.deadLetterPageSize, afterCommit: b.env.Notifier.Committed}
 	if req.To != "" {
 		// The transaction itself wakes the pollers of the target queues (leat_core.wake).
 		cmd = deadLetterCommand{eventKind: eventstore.MessageRedriven, pageSize: min(b.deadLetterPageSize, redrivePageSize), redriveTarget: req.To}

@@ -2,6 +2,26 @@
 -- dead letters return to their queue. With a target, they go to that channel instead, as new
 -- messages with the same origins.
 
+-- Checks a recovery by ID that passes earlier dead letters, given the first of these for each key, or null. The circuit
+-- would deliver them after the newer message, so the caller has to allow that. Returns a warning that names them, or ''.
+create function leat_core.check_overtaking(overtaken bigint[], allowed boolean) returns text
+language plpgsql stable as $$ -- runs under its callers' settings
+declare
+    fact text;
+begin
+    if overtaken is null then
+        return '';
+    end if;
+    fact := format('earlier dead letters of its key, beginning with %s%s. A probe or closing the circuit can still deliver them, after the newer message.',
+        overtaken[1], case when cardinality(overtaken) > 1 then format(' (%s keys are affected)', cardinality(overtaken)) end);
+    if allowed is not true then
+        raise exception 'A recovered message would overtake % Recover those too, purge them first, or accept that order with overtake.', fact
+            using errcode = 'LE025';
+    end if;
+    return 'A recovered message overtakes ' || fact;
+end
+$$;
+
 -- Recovers dead letters by id, and returns a result for each id:
 --   recovered   the message is no longer a dead letter
 --   not_dead    the message is not among the dead letters
@@ -10,7 +30,9 @@
 --   unroutable  no link of the target takes the message
 --   queue_full  a queue that evicts has no room for the message
 --   kept        the message would reach a queue that has forwarded it, and has kept its dead letter
-create function leat.recover(queue text, message_ids bigint[], ttl interval default null, target text default null)
+--
+-- Without overtake, it refuses to let a message pass earlier dead letters that its circuit may still deliver.
+create function leat.recover(queue text, message_ids bigint[], ttl interval default null, target text default null, overtake boolean default false)
     returns table (message_id bigint, result text)
 language plpgsql security definer set search_path = '' as $$
 declare
@@ -28,7 +50,7 @@ begin
     settled := leat_core.settle_dead_ids(id, kind, message_ids, ttl, ('sql:' || session_user) collate "default", target);
     perform leat_core.wake(array[id]);
     if settled.overtaken is not null then
-        raise notice '%', leat_core.overtaking_warning(settled.overtaken);
+        raise notice '%', leat_core.check_overtaking(settled.overtaken, overtake);
     end if;
     return query
     select u.id, (array['recovered', 'not_dead', 'not_found', 'busy', 'unroutable', 'queue_full', 'kept'])[u.status + 1]

@@ -447,7 +447,9 @@ func TestG5RecoverBehindACircuit(t *testing.T) {
 	require.EqualValues(t, 1, res.Done)
 	require.EqualValues(t, 3, res.CircuitOpen)
 	require.EqualValues(t, 3, res.Remaining)
-	require.EqualValues(t, 2, b.recover(byID(dead[0], dead[2])).Done)
+	passing := byID(dead[0], dead[2])
+	passing.Overtake = true
+	require.EqualValues(t, 2, b.recover(passing).Done)
 	require.Equal(t, []string{fmt.Sprintf("{%d,%d}", dead[0], dead[2])},
 		texts(t, b.pool, `select admitted::text from leat.circuits`))
 	require.Equal(t, []string{`{"admitted": true}`},

@@ -1,16 +1,6 @@
 -- These functions find requests that succeed, but probably do not do what the caller meant. A warning is '' if there is
 -- nothing to say.
 
--- Returns the warning for a recovery by ID that passes earlier dead letters, given the first of these for each key.
-create function leat_core.overtaking_warning(overtaken bigint[]) returns text
-language sql stable as $$
-    select case when overtaken is null then '' else
-        format('A recovered message overtakes earlier dead letters of its key, beginning with %s%s. They do not count as skipped, '
-            'so a probe or closing the circuit can still deliver them, after the newer message. Purge those that it replaces now.',
-            overtaken[1], case when cardinality(overtaken) > 1 then format(' (%s keys are affected)', cardinality(overtaken)) end)
-    end
-$$;
-
 -- Returns the warning for closing a circuit without its dead letters. Retention has spared the held ones until then.
 create function leat_core.skipping_warning(queue leat.channels) returns text
 language sql stable as $$

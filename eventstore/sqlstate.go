@@ -48,6 +48,7 @@ var codeBySQLState = map[string]domain.Code{
 	"LE022": domain.LinkCycle,
 	"LE023": domain.OrderLost,
 	"LE024": domain.ChannelInUse,
+	"LE025": domain.WouldOvertake,
 	"LE030": domain.EpochChanged,
 	"LE031": domain.OffsetGone,
 	"LE032": domain.OffsetAhead,

@@ -381,7 +381,7 @@ func (h *history) correctAll(ids []int64) {
 
 func (h *history) recoverByID() {
 	if ids := h.deadLetters(); len(ids) > 0 {
-		h.call(`select leat.recover('q', $1, $2::text::interval)`, ids, h.rarely("10 min"))
+		h.call(`select leat.recover('q', $1, $2::text::interval, overtake => true)`, ids, h.rarely("10 min"))
 	}
 }
 

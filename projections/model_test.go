@@ -295,7 +295,7 @@ func (m *model) recover(t *rapid.T) {
 		return
 	}
 	mortal := rapid.Bool().Draw(t, "mortal")
-	m.exec(t, `select leat.recover($1, $2, case when $3 then interval '1 hour' end)`, queue, ids, mortal)
+	m.exec(t, `select leat.recover($1, $2, case when $3 then interval '1 hour' end, overtake => true)`, queue, ids, mortal)
 	m.recovers++
 	for _, message := range chosen {
 		m.recoverDead(message, queue == "f" && m.open[message.key])

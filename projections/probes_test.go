@@ -45,8 +45,8 @@ func TestG4G5RecoveredFollowsTheProbe(t *testing.T) {
 		`update leat.circuits set probe_at = clock_timestamp()`,
 		`select leat.sweep(null)`,
 		`select leat.release('f', array(select receipt from leat.poll('f', 1)), '1 hour')`,
-		recoverLast + `'1 microsecond')`,
-		recoverLast + `null)`,
+		recoverLast + `'1 microsecond', overtake => true)`,
+		recoverLast + `null, overtake => true)`,
 		`select leat.sweep(null)`,
 	} {
 		exec(t, pool, sql)

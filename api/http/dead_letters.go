@@ -199,7 +199,7 @@ func (s *server) recoverDeadLetters(c *call) error {
 	if err != nil {
 		return err
 	}
-	req := commands.RecoverRequest{DeadLetters: chosen, TTL: time.Duration(wire.TTL)}
+	req := commands.RecoverRequest{DeadLetters: chosen, TTL: time.Duration(wire.TTL), Overtake: wire.Overtake}
 	if wire.To != nil {
 		if *wire.To == "" {
 			return invalidFieldError("to", "must not be empty: leave it out to recover into the queue itself")

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
+	"leat/eventstore/domain"
 )
 
 // listenForNotices returns a function that runs a statement, and returns its notices.
@@ -77,7 +78,7 @@ func TestWarningsOfSettings(t *testing.T) {
 	require.Contains(t, alter("renders", `{"keyConcurrency": 2}`), "priorityAgeing")
 }
 
-func TestWarningOfARecoveryThatOvertakes(t *testing.T) {
+func TestRecoveryOvertakesOnlyOnRequest(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	notices := s.listenForNotices()
@@ -86,19 +87,28 @@ func TestWarningOfARecoveryThatOvertakes(t *testing.T) {
 		s.must(200, "POST", "/v1/queues/q/circuits/"+key+"/open", "{}")
 		return s.publish("q", `{"routingKey": "`+key+`", "payload": 1}`).String()
 	}
+	const route = "/v1/queues/q/dead-letters/recover"
 	recoverByID := func(ids ...string) string {
-		return read[api.RecoverResult](s.must(200, "POST", "/v1/queues/q/dead-letters/recover", `{"ids": [`+strings.Join(ids, ",")+`]}`)).Warning
+		return read[api.RecoverResult](s.must(200, "POST", route, `{"ids": [`+strings.Join(ids, ",")+`]}`)).Warning
+	}
+	overtake := func(ids ...string) string {
+		list := `"ids": [` + strings.Join(ids, ",") + `]`
+		require.Equal(t, domain.WouldOvertake, read[api.Problem](s.must(409, "POST", route, `{`+list+`}`)).Code)
+		result := read[api.RecoverResult](s.must(200, "POST", route, `{`+list+`, "overtake": true}`))
+		require.EqualValues(t, len(ids), result.Recovered, "the refusal has recovered none")
+		return result.Warning
 	}
 	first, second, third, fourth := held("ann"), held("ann"), held("ann"), held("ann")
-	require.Contains(t, recoverByID(fourth), "beginning with "+first+". ")
+	require.Contains(t, overtake(fourth), "beginning with "+first+". ")
 	require.Empty(t, recoverByID(first), "it passes nothing, although an admitted message does")
-	require.Contains(t, notices(`select leat.recover('q', '{`+third+`}')`), "beginning with "+second+". ")
+	s.raises("LE025", `select leat.recover('q', '{`+third+`}')`)
+	require.Contains(t, notices(`select leat.recover('q', '{`+third+`}', overtake => true)`), "beginning with "+second+". ")
 	require.Empty(t, notices(`select leat.recover('q', '{`+second+`}')`))
 
 	require.Empty(t, recoverByID(held("bob"), held("bob")), "they come in order")
 	first = held("cy")
 	held("di")
-	require.Contains(t, recoverByID(held("cy"), held("di")), "beginning with "+first+" (2 keys")
+	require.Contains(t, overtake(held("cy"), held("di")), "beginning with "+first+" (2 keys")
 
 	held("eve")
 	s.must(200, "POST", "/v1/queues/q/circuits/eve/close", `{"recover": false}`)

@@ -77,6 +77,7 @@ class DeadLetters(Transport):
         all: bool = False,
         to: str | None = None,
         ttl: Duration | None = None,
+        overtake: bool = False,
         **filter: Unpack[DeadLetterFilter],
     ) -> RecoverResult:
         """Returns dead letters to their queue. Select them by messages, by a filter as in dead_letters, or with all.
@@ -84,8 +85,10 @@ class DeadLetters(Transport):
         :param messages: 1 to 1000 dead letters, or their ids. Only these pass an open circuit.
         :param to: another channel, which gets them as new messages.
         :param ttl: replaces their original one.
+        :param overtake: lets messages pass earlier dead letters of their FIFO key, which may then follow them.
         """
-        body = selection(messages, all, filter) | {"to": to, "ttl": duration("ttl", ttl or 0)}
+        options = {"to": to, "ttl": duration("ttl", ttl or 0), "overtake": overtake or None}
+        body = selection(messages, all, filter) | options
         result: RecoverResult = await self.call("POST", "/v1/queues/{name}/dead-letters/recover", body, name=queue)
         log_warnings(queue, [result])
         return result

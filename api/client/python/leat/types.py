@@ -2404,6 +2404,8 @@ class RecoverRequest(TypedDict):
     """recovers the dead letters that match, except those of keys whose circuit is not closed"""
     ids: NotRequired[list[int]]
     """dead letters to recover, even if the circuit of their key is not closed"""
+    overtake: NotRequired[bool]
+    """with ids: let a message pass earlier dead letters of its FIFO key, which its circuit may deliver after it; otherwise that fails with would_overtake"""
     to: NotRequired[str]
     """channel where the dead letters become new messages; default: their own queue, where they keep their ids"""
     ttl: NotRequired[str]
@@ -2427,7 +2429,7 @@ class RecoverResult(TypedDict):
     remaining: int
     """with filter or all: selected dead letters that stay, including circuitOpen, queueFull and kept"""
     warning: NotRequired[str]
-    """with ids: present if a recovered message overtakes earlier dead letters of its key, which its circuit may still deliver"""
+    """with overtake: present if a recovered message overtakes earlier dead letters of its key, which its circuit may still deliver"""
 
 
 class Relay(TypedDict):

@@ -23,6 +23,9 @@ def test_a_recovery_out_of_order_is_logged(broker: Broker, name: str, caplog: py
         client.declare(name, mode="fifo")
         client.call("POST", "/v1/queues/{name}/circuits/ann/open", {}, name=name)
         client.publish(name, "old", key="ann")
-        client.recover(name, [client.publish(name, "new", key="ann")["messageId"]])
+        newer = [client.publish(name, "new", key="ann")["messageId"]]
+        with pytest.raises(leat.Error, match="would overtake"):
+            client.recover(name, newer)
+        client.recover(name, newer, overtake=True)
     (recovered,) = caplog.messages
     assert "overtakes earlier dead letters" in recovered

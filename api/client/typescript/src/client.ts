@@ -170,12 +170,13 @@ export class Client extends EventStore {
   /**
    * Returns dead letters to their queue. Only those that are named one by one pass an open circuit.
    *
-   * @param options to is another channel, which gets them as new messages. ttl replaces their original one.
+   * @param options to is another channel, which gets them as new messages. ttl replaces their original one. overtake
+   *   lets named messages pass earlier dead letters of their FIFO key, which may then follow them.
    */
   async recover(
     queue: string,
     which: DeadLetterSelection,
-    options: { to?: string; ttl?: string } = {},
+    options: { to?: string; ttl?: string; overtake?: boolean } = {},
   ): Promise<Schemas['RecoverResult']> {
     const body = { ...options, ...selectionOf(which) }
     const result = await this.call('post', '/v1/queues/{name}/dead-letters/recover', { path: { name: queue }, body })

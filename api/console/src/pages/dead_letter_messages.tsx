@@ -190,13 +190,14 @@ export function Recover({
           }
           const keys = new Set(toClose && !to ? stopped.map((circuit) => circuit.routingKey) : [])
           const left = picked.filter((letter) => isSkipped(letter) || !keys.has(letter.routingKey))
+          const overtake = (picked.length > 0 && !close) || undefined
           const result =
             picked.length > 0 && left.length === 0
               ? undefined
               : await call(
                   'post',
                   '/v1/queues/{name}/dead-letters/recover',
-                  { path: { name: queue }, body: { ...selectionOf(chosen, left, data), to: to || undefined } },
+                  { path: { name: queue }, body: { ...selectionOf(chosen, left, data), to: to || undefined, overtake } },
                   {
                     signal,
                     step: (soFar) => {
@@ -234,7 +235,10 @@ export function Recover({
           <br />
           <small>
             Then all {many(blockedBy(stopped), 'dead letter')} behind them are recovered, in order, whatever their reason.
-            Otherwise {picked.length > 0 ? 'only the selected messages pass.' : 'they stay dead letters for now.'}
+            Otherwise{' '}
+            {picked.length > 0
+              ? 'only the selected messages pass. Earlier ones may then be delivered after them.'
+              : 'they stay dead letters for now.'}
           </small>
         </label>
       )}

@@ -69,6 +69,7 @@ var adviceByErrorCode = map[domain.Code]string{
 	domain.ChannelNotEmpty:    "leat peek shows the messages; --force removes them",
 	domain.LinkNotFound:       "see leat link list",
 	domain.LinkConflict:       "see leat link alter, leat link enable and leat link disable",
+	domain.WouldOvertake:      "leat circuit close recovers a key's dead letters in order; --overtake lets only the named ones pass",
 	domain.OrderLost:          "standard queues and dead letters have no order: link from an exchange, a FIFO queue or a stream, or to a standard queue",
 	domain.PointNotFound:      "see leat point list, or make one with leat point create",
 	domain.RelayNotFound:      "see leat relay list",

@@ -244,7 +244,7 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 	choice := addDeadLetterSelectionFlags(cmd)
 	ttl := cmd.Flags().Duration("ttl", 0, "time from now after which the messages expire (default: what the queue says)")
 	to := cmd.Flags().String("to", "", "redrive to this channel instead of the queue")
-	rejectRepeatedFlags(cmd, "to")
+	overtake := cmd.Flags().Bool("overtake", false, "with --id: let a message pass earlier dead letters of its key, which its circuit may deliver after it")
 	cmd.RunE = c.withBroker(func(c *call) error {
 		ids, filter, err := choice.toSelection(cmd)
 		if err != nil {
@@ -253,7 +253,9 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		if *ttl < 0 {
 			return usageErrorf(cmd, "--ttl must not be negative")
 		}
-		result, err := c.recoverDeadLetters(api.RecoverRequest{IDs: ids, Filter: filter, All: choice.all, TTL: api.Duration(*ttl), To: flagIfSet(cmd, "to", to)})
+		result, err := c.recoverDeadLetters(api.RecoverRequest{
+			IDs: ids, Filter: filter, All: choice.all, TTL: api.Duration(*ttl), To: flagIfSet(cmd, "to", to), Overtake: *overtake,
+		})
 		if err != nil {
 			return err
 		}
