@@ -19,7 +19,7 @@ COPY --from=build /src/bin/leat /usr/local/bin/
 COPY --from=build /src/LICENSE /src/bin/THIRD_PARTY_NOTICES /usr/share/doc/leat/
 # The base image declares /var/lib/postgresql as a volume, which this user owns.
 USER postgres
-ENV LEAT_LISTEN=0.0.0.0:8080 LEAT_DATA=/var/lib/postgresql/leat LEAT_TOKEN_FILE=/var/lib/postgresql/leat/admin.token
+ENV LEAT_LISTEN=0.0.0.0:8080 LEAT_REQUIRE_AUTH=true LEAT_DATA=/var/lib/postgresql/leat LEAT_TOKEN_FILE=/var/lib/postgresql/leat/admin.token
 EXPOSE 8080
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=1m CMD ["leat", "ready"]
@@ -35,7 +35,7 @@ LABEL org.opencontainers.image.title="Leat" \
       org.opencontainers.image.version="$VERSION"
 COPY --from=build /src/bin/leat /usr/local/bin/
 COPY --from=build /src/LICENSE /src/bin/THIRD_PARTY_NOTICES /usr/share/doc/leat/
-ENV LEAT_LISTEN=0.0.0.0:8080 LEAT_TOKEN_FILE=/home/nonroot/admin.token
+ENV LEAT_LISTEN=0.0.0.0:8080 LEAT_REQUIRE_AUTH=true LEAT_TOKEN_FILE=/home/nonroot/admin.token
 EXPOSE 8080
 HEALTHCHECK --interval=10s --timeout=5s --start-period=1m CMD ["leat", "ready"]
 ENTRYPOINT ["leat"]

@@ -57,8 +57,9 @@ begin
     if exists (select from leat.users u where u.name = create_user.name) then
         raise exception 'There is a user % already.', name using errcode = 'LE101';
     elsif not exists (select from leat.users) then
-        -- An operator regains access by emptying leat.users by hand. Record those deletions as events, so that a
-        -- rebuild does not bring the users back.
+        update leat.access set had_users = true;
+        -- If leat.users was emptied by hand, record those deletions as events, so that a rebuild does not bring the
+        -- users back.
         perform leat_core.record_catalog('user.deleted', null, actor, jsonb_build_object('user', f.state -> 'name'))
         from leat_core.fold_catalog('users') f;
         delete from leat.passwords;

@@ -118,6 +118,8 @@ type Access struct {
 	Users  []User
 	Tokens []Token // sessions included
 	VHosts []VHost
+
+	HadUsers bool // there is a user, or there has been one; Rights does not set it
 }
 
 const accessVersionSQL = `-- queries.AccessVersion
@@ -144,10 +146,19 @@ func (q *Queries) Rights(ctx context.Context, asOf *Moment) (a Access, err error
 	return a, stmt.Wrap(err, "list virtual hosts")
 }
 
+const hadUsersSQL = `-- queries.hadUsers
+select a.had_users
+from leat.access a`
+
 // Access reads all users, tokens and sessions. The result is at least as new as any version read before the call.
 func (q *Queries) Access(ctx context.Context) (a Access, err error) {
 	if a, err = q.Rights(ctx, nil); err != nil {
 		return a, err
+	}
+	if a.HadUsers = len(a.Users) > 0; !a.HadUsers {
+		if err := q.pool.QueryRow(ctx, hadUsersSQL).Scan(&a.HadUsers); err != nil {
+			return a, stmt.Wrap(err, "look for former users")
+		}
 	}
 	if a.Tokens, err = q.Tokens(ctx, ""); err != nil {
 		return a, err

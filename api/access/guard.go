@@ -63,6 +63,7 @@ type Guard struct {
 // accessSnapshot is an immutable snapshot of the users and tokens in the database.
 type accessSnapshot struct {
 	version      string
+	hadUsers     bool
 	users        map[string]*user
 	usersByClaim map[string][]*user // users that are not disabled, by claim
 	loginsByID   map[string]*tokenOrSession
@@ -90,8 +91,8 @@ func New(config Config) *Guard {
 	return g
 }
 
-// Open reports whether requests need no credentials, because there are no users.
-func (g *Guard) Open() bool { return !g.config.Closed && len(g.snapshot.Load().users) == 0 }
+// Open reports whether requests need no credentials, because the database has never had users.
+func (g *Guard) Open() bool { return !g.config.Closed && !g.snapshot.Load().hadUsers }
 
 // HasUsers reports whether there are users.
 func (g *Guard) HasUsers() bool { return len(g.snapshot.Load().users) > 0 }
@@ -139,7 +140,7 @@ func (g *Guard) loadSnapshot(ctx context.Context) error {
 	}
 	fresh := &accessSnapshot{
 		version: version, users: make(map[string]*user, len(a.Users)), usersByClaim: map[string][]*user{}, loginsByID: make(map[string]*tokenOrSession, len(a.Tokens)),
-		vhosts: compileVHosts(a.VHosts),
+		vhosts: compileVHosts(a.VHosts), hadUsers: a.HadUsers,
 	}
 	for _, u := range a.Users {
 		made, err := compileUser(u)

@@ -104,7 +104,10 @@ func followThroughOutages(t *testing.T, s site, browser, script string, refuse f
 func openEventSourcePage(t *testing.T, s site, browser, script string, refuses func(http.ResponseWriter) bool) (proxy *httptest.Server, sees func(string)) {
 	target, err := url.Parse(s.url)
 	require.NoError(t, err)
-	forward := httputil.NewSingleHostReverseProxy(target)
+	forward := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+		r.SetURL(target)
+		r.Out.Host = r.In.Host // the page's origin
+	}}
 	forward.Transport = s.client.Transport
 	var seen atomic.Value
 	proxy = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -28,7 +28,16 @@ type metrics struct {
 }
 
 // Metrics returns the handler of GET /metrics alone. It asks for no credentials.
-func (h *Handler) Metrics() http.Handler { return h.server.metrics.handler }
+func (h *Handler) Metrics() http.Handler {
+	s := h.server
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if err := s.Access.CheckForwarded(r); err != nil {
+			s.respondWithError(&call{w: w, r: r}, err)
+			return
+		}
+		s.metrics.handler.ServeHTTP(w, r)
+	})
+}
 
 func (s *server) newMetrics() *metrics {
 	requests := prometheus.NewHistogramVec(prometheus.HistogramOpts{

@@ -47,7 +47,8 @@ func requestInfoOf(r *http.Request) *requestInfo {
 // requestID returns the id of the request in the log.
 func requestID(r *http.Request) string { return requestInfoOf(r).id }
 
-// middleware assigns request ids, logs requests and recovers from panics. It rejects cross-origin browser requests.
+// middleware assigns request ids, logs requests and recovers from panics. It rejects cross-origin browser requests, and
+// forwarded ones to a broker without users.
 func (s *server) middleware(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		started := time.Now()
@@ -60,12 +61,22 @@ func (s *server) middleware(next http.Handler) http.Handler {
 		recorder := newResponseRecorder(w, r)
 		info.recorder = recorder
 		defer s.recoverAndLogRequest(recorder, r, started)
-		if err := s.checkHostAndCSRF(r); err != nil {
+		if err := s.checkSender(r); err != nil {
 			s.respondWithError(&call{w: recorder, r: r}, err)
 			return
 		}
 		next.ServeHTTP(recorder, r)
 	})
+}
+
+// checkSender applies the rules that hold for all routes, the console and RabbitMQ's management API.
+func (s *server) checkSender(r *http.Request) error {
+	if path := r.URL.EscapedPath(); path != "/livez" && path != "/readyz" {
+		if err := s.Access.CheckForwarded(r); err != nil {
+			return err
+		}
+	}
+	return s.checkHostAndCSRF(r)
 }
 
 // recoverAndLogRequest logs the request, and sends an error response if the handler panicked.

@@ -46,14 +46,15 @@ func (s *server) checkHostAndCSRF(r *http.Request) error {
 // change it. HTTP/1.0 requests have no Host header, but browsers do not send them.
 func (s *server) checkHost(r *http.Request) error {
 	name := hostName(r.Host)
-	if !s.Access.Open() {
+	if !s.Access.Open() || access.IsForwarded(r) { // of the forwarded requests, only the public probes get here
 		return nil
 	}
 	if _, err := netip.ParseAddr(name); err == nil || name == "" || name == "localhost" || slices.Contains(s.Hosts, name) {
 		return nil
 	}
 	return domain.NewError(api.HostNotAllowed,
-		"The broker does not accept the host name %q. To allow it, start the broker with --allow-host %s (LEAT_ALLOW_HOST).", name, name)
+		"A broker without users does not accept the host name %q. Behind a proxy, create the first user, after which any name works. "+
+			"If only programs of its own machine use this name, start it with --allow-host %s (LEAT_ALLOW_HOST).", name, name)
 }
 
 // hostName returns the name in a Host header, without the port and in lower case.

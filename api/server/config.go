@@ -40,6 +40,7 @@ type Config struct {
 	ReplicaURL      string          // a standby for queries that read only the log; default: the primary
 	Copy            bool            // marks the database as a copy, whose original's mirrors and archives wait for a takeover
 	Configuration   string          // file that declares channels and more, see api.Configuration; it is applied once; default: none
+	RequireAuth     bool            // requests need credentials from the first start, also on loopback
 	TokenFile       string          // where the token of the first administrator is written; default admin.token in Data
 	TLSCert         string          // file with the certificate, for HTTPS; default: HTTP
 	TLSKey          string          // file with the certificate's private key

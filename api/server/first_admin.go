@@ -16,8 +16,8 @@ import (
 // firstAdminName is the name of the first administrator.
 const firstAdminName = "admin"
 
-// prepareAccess reads users and tokens. If other machines can reach the broker and there are no users, it makes
-// an administrator, because all requests need credentials then.
+// prepareAccess reads users and tokens. If requests need credentials and there are no users, it makes an
+// administrator.
 func (b *broker) prepareAccess(ctx context.Context, config Config) error {
 	if err := b.accessGuard.Refresh(ctx); err != nil {
 		return err

@@ -5,21 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
-	"path/filepath"
 	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgxpool"
 
-	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
-	"leat/eventstore/safefile"
 	"leat/migrations/pgserver"
 	"leat/projections"
 )
@@ -49,7 +44,7 @@ func Restore(ctx context.Context, config Config, from archive.RestoreConfig) (re
 			// Discard the rebuild's log output: it warns about every read model that differs from the event log, and
 			// after a restore they all do.
 			if _, err = projections.New(pool, slog.New(slog.DiscardHandler)).Rebuild(ctx, time.Hour); err == nil {
-				admin, err = issueAdminToken(ctx, pool, config)
+				admin, err = WriteAdminToken(ctx, pool, config.TokenFile, "restore")
 			}
 			return err
 		})
@@ -64,39 +59,6 @@ func adminTokenNotes(admin string, config Config) []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("A new token of the administrator %s is in %s.", admin, config.TokenFile)}
-}
-
-const oldestAdminSQL = `-- server.oldestAdmin
-select u.name from leat.users u where u.role = 'admin' and not u.disabled order by u.created_at limit 1`
-
-// issueAdminToken gives the oldest administrator a token, and returns the name; "" if there are no users.
-func issueAdminToken(ctx context.Context, pool *pgxpool.Pool, config Config) (name string, err error) {
-	if err := pool.QueryRow(ctx, oldestAdminSQL).Scan(&name); errors.Is(err, pgx.ErrNoRows) {
-		return "", nil
-	} else if err != nil {
-		return "", err
-	}
-	secret := commands.NewSecret()
-	if err := writeNewToken(config.TokenFile, secret); err != nil {
-		return "", fmt.Errorf("write the administrator's token; choose another file with --new-token-file: %w", err)
-	}
-	broker := commands.New(commands.Config{Pool: pool, Logger: config.Logger})
-	_, _, err = broker.CreateToken(ctx, "leat", commands.TokenSpec{User: name, Secret: secret, Label: "restore"})
-	return name, err
-}
-
-// writeNewToken writes the token to a file. It renames an existing file instead of overwriting it, because that may
-// hold another broker's token.
-func writeNewToken(file string, secret commands.Secret) error {
-	if err := safefile.MkdirAll(filepath.Dir(file), 0o700); err != nil {
-		return err
-	}
-	if info, err := os.Lstat(file); err == nil && info.Mode().IsRegular() {
-		if err := safefile.Rename(file, file+".before-"+secret.ID); err != nil {
-			return err
-		}
-	}
-	return safefile.Overwrite(file, safefile.Bytes([]byte(secret.Reveal()+"\n")))
 }
 
 // restoreGate checks on each new connection, before any request uses it, whether the database was restored from a

@@ -55,7 +55,7 @@ func RestoreDump(ctx context.Context, config Config, dump string, pseudonymKey [
 		} else if err := keys.Replace(keyFile); err != nil {
 			return err
 		}
-		admin, err := issueAdminToken(ctx, pool, config)
+		admin, err := WriteAdminToken(ctx, pool, config.TokenFile, "restore")
 		result.Notes = append(result.Notes, adminTokenNotes(admin, config)...)
 		return err
 	})

@@ -146,9 +146,9 @@ func (c *Config) scheme() string {
 	return "http"
 }
 
-// requiresAuth reports whether the broker must require credentials, which is the case if other machines can reach it.
+// requiresAuth reports whether the broker must require credentials even without users, as it must if other machines can reach it.
 func (c *Config) requiresAuth() bool {
-	return !isLocalOnly(c.Listener.Addr()) || c.AMQPListener != nil && !isLocalOnly(c.AMQPListener.Addr())
+	return c.RequireAuth || !isLocalOnly(c.Listener.Addr()) || c.AMQPListener != nil && !isLocalOnly(c.AMQPListener.Addr())
 }
 
 // isLocalOnly reports whether only programs of this machine can reach an address.

@@ -61,15 +61,15 @@ func checkSameDatabase(ctx context.Context, config Config, direct *pgxpool.Pool)
 }
 
 const anyUserSQL = `-- server.anyUser
-select exists (select from leat.users)`
+select exists (select from leat.users), a.had_users from leat.access a`
 
 func dryRunFirstAdmin(ctx context.Context, config Config, tx pgx.Tx) error {
-	if !config.requiresAuth() {
-		return nil
-	}
-	var users bool
-	if err := tx.QueryRow(ctx, anyUserSQL).Scan(&users); err != nil || users {
+	var users, hadUsers bool
+	if err := tx.QueryRow(ctx, anyUserSQL).Scan(&users, &hadUsers); err != nil || users {
 		return err
+	}
+	if !hadUsers && !config.requiresAuth() {
+		return nil
 	}
 	draft, err := draftTokenFile(config.TokenFile, "")
 	if err != nil {

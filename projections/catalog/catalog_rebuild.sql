@@ -83,6 +83,13 @@ begin
             changed := changed + cardinality(batch.states);
         end loop;
     end loop;
+    -- After a restore, a gap in the log may have taken the users, and left other events about them.
+    update leat.access a
+    set had_users = true
+    where not a.had_users and (exists (select from leat.users) or exists (
+        select from leat.events e
+        where e.kind in ('user.altered', 'user.deleted', 'user.logged_in', 'token.created', 'token.revoked')
+          and e.data is not null and leat_core.is_rare(e.kind, e.data)));
     perform leat_core.mark_linked(c.id) from leat.channels c where c.linked or c.id in (select l.source_id from leat.links l);
     perform setval('leat.channels_id_seq', greatest(i.channel, pg_sequence_last_value('leat.channels_id_seq'))),
         setval('leat.links_id_seq', greatest(i.link, pg_sequence_last_value('leat.links_id_seq')))

@@ -22,9 +22,13 @@ test('a slow download passes nginx, and keeps its error', async ({ page, own }) 
   test.skip(!hasNginx && process.env.CI !== 'true', 'nginx is not installed')
   await own.api('PUT', '/v1/channels/orders', {})
   await own.publish('orders', { payload: 'Jürgen' })
+  own.token = (await own.api('POST', '/v1/users', { name: 'ann', role: 'admin', token: true })).token
+  const headers = { Authorization: `Bearer ${own.token}` }
   const working = page.getByRole('status').filter({ hasText: 'The broker is still' })
   await behindNginx(own, async (url) => {
     await page.goto(`${url}/find?text=Jürgen`)
+    await page.getByLabel('Password or token').fill(own.token)
+    await page.getByRole('button', { name: 'Log in', exact: true }).click()
     const button = page.getByRole('button', { name: 'Download CSV' })
     await expect(button).toBeVisible()
 
@@ -33,7 +37,7 @@ test('a slow download passes nginx, and keeps its error', async ({ page, own }) 
     await button.click()
     await expect(working).toBeVisible(eventually)
     await expectAccessible(page)
-    expect((await fetch(`${url}/v1/config/history`)).status, 'a request without heartbeats').toBe(504)
+    expect((await fetch(`${url}/v1/config/history`, { headers })).status, 'a request without heartbeats').toBe(504)
     await release()
     expect(await readFile(await (await download).path(), 'utf8')).toMatch(/^\ufeff.*\r\n.*Jürgen.*\r\n$/)
     await expect(working).toBeHidden()

@@ -18,7 +18,7 @@ func TestAckAndPoll(t *testing.T) {
 	t.Parallel()
 	broker, err := url.Parse(startBroker(t))
 	require.NoError(t, err)
-	forward := httputil.NewSingleHostReverseProxy(broker)
+	forward := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(broker) }}
 	var requests atomic.Int64
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		requests.Add(1)

@@ -2,6 +2,8 @@ package cli
 
 import (
 	"encoding/base64"
+	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"os"
@@ -49,6 +51,68 @@ func TestFirstAdministrator(t *testing.T) {
 	left, err := os.ReadDir(filepath.Dir(file))
 	require.NoError(t, err)
 	require.Len(t, left, 1)
+}
+
+// A broker without users trusts only its own machine, on each of its listeners. Once there has been a user, it never does so
+// again, and access to the database is the way back in.
+func TestOpenOnlyToItsMachineAndOnlyOnce(t *testing.T) {
+	t.Parallel()
+	pool, database := dbtest.BorrowURL(t)
+	file := filepath.Join(t.TempDir(), "admin.token")
+	args := []string{"--database-url", database, "--token-file", file, "--allow-host", "leat.example", "--metrics-listen", "127.0.0.1:0"}
+	broker := clitest.Serve(t, args...)
+	get := func(url, host string, headers ...string) int {
+		request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url, nil)
+		require.NoError(t, err)
+		request.Host = host
+		for i := 0; i < len(headers); i += 2 {
+			request.Header.Set(headers[i], headers[i+1])
+		}
+		response, err := http.DefaultClient.Do(request)
+		require.NoError(t, err)
+		defer response.Body.Close()
+		return response.StatusCode
+	}
+	metrics := fmt.Sprint("http://", broker.Line("metrics are served without credentials")["address"], "/metrics")
+	for url, header := range map[string]string{
+		broker.URL + "/v1/channels":  "X-Forwarded-For",
+		broker.URL + "/":             "X-Forwarded-Proto",
+		broker.URL + "/metrics":      "x-forwarded-prefix",
+		broker.URL + "/api/overview": "Forwarded",
+		metrics:                      "X-Forwarded-Host",
+	} {
+		require.Equal(t, http.StatusOK, get(url, "leat.example", "Accept", "text/html"), url)
+		require.Equal(t, http.StatusUnauthorized, get(url, "leat.example", "Accept", "text/html", header, ""), url)
+	}
+	require.Equal(t, http.StatusUnauthorized, get(broker.URL+"/v1/queues/q/consume", "", "Upgrade", "websocket", "Forwarded", "for=192.0.2.1"))
+	for _, probe := range []string{"/livez", "/readyz"} {
+		require.Equal(t, http.StatusOK, get(broker.URL+probe, "other.example", "X-Forwarded-For", "192.0.2.1"))
+	}
+
+	recovered := func() api.Token {
+		got := command(t.Context(), "", "token", "recover", "--database-url", database, "-o", "json")
+		require.Equal(t, exitOK, got.Code, got.Errs)
+		var token api.Token
+		require.NoError(t, json.Unmarshal([]byte(got.Out), &token))
+		require.Equal(t, http.StatusOK, get(broker.URL+"/v1/users", "other.example", "Authorization", "Bearer "+token.Token, "X-Forwarded-For", "192.0.2.1"))
+		return token
+	}
+	byHand := func(statement string) {
+		_, err := pool.Exec(t.Context(), statement)
+		require.NoError(t, err)
+	}
+	require.Equal(t, "admin", recovered().User)
+	require.Equal(t, "recovery", recovered().Label, "the administrator gets another token")
+	byHand(`update leat.users set disabled = true`)
+	require.Equal(t, "admin-2", recovered().User)
+
+	byHand(`delete from leat.users`)
+	broker = clitest.Serve(t, args...)
+	require.Equal(t, http.StatusUnauthorized, get(broker.URL+"/v1/channels", ""))
+	broker.Leat("status", "--token-file", file)
+
+	missing := command(t.Context(), "", "token", "recover", "--data", filepath.Join(t.TempDir(), "typo"))
+	require.Contains(t, missing.Errs, "there is no database in")
 }
 
 // A team moves from an open broker to users with permissions, using the CLI.

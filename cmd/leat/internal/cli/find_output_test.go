@@ -28,7 +28,7 @@ func failingAfterOnePage(t *testing.T, broker *clitest.Process) string {
 	t.Helper()
 	target, err := url.Parse(broker.URL)
 	require.NoError(t, err)
-	forward := httputil.NewSingleHostReverseProxy(target)
+	forward := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(target) }}
 	var searches atomic.Int32
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/v1/find" && searches.Add(1) > 1 {

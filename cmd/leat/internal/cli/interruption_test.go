@@ -35,7 +35,7 @@ func interruptRequest(t *testing.T, broker *clitest.Process, n int32, ending str
 	defer interrupt()
 	target, err := url.Parse(broker.URL)
 	require.NoError(t, err)
-	forward := httputil.NewSingleHostReverseProxy(target)
+	forward := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(target) }}
 	var seen atomic.Int32
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !strings.HasSuffix(r.URL.Path, ending) || seen.Add(1) < n {

@@ -88,7 +88,7 @@ var resultTypesByCommand = func() map[string][]resultType {
 	add(objectResult[api.User](), "user create", "user alter", "user show")
 	add(objectResult[api.Session](), "user show")
 	add(listResult[api.UserList]("users"), "user list")
-	add(objectResult[api.Token](), "token create")
+	add(objectResult[api.Token](), "token create", "token recover")
 	add(listResult[api.TokenList]("tokens"), "token list")
 
 	add(nil, "context unset", "context delete")

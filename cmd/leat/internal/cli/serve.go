@@ -47,7 +47,8 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.StringVar(&config.Issuer.CAFile, "oidc-ca", "", "PEM file with the CA of the issuer's certificate, trusted besides the system's")
 	flags.StringVar(&config.Issuer.TokenFile, "oidc-token-file", "", "file with a bearer token for fetching the issuer's keys, as the API server of Kubernetes requires")
 	flags.StringVar(&config.Configuration, "config", "", "file that declares channels and more, as for leat config; a new file is applied once, and an earlier one again if the broker starts alone and no person has applied the later one")
-	flags.StringVar(&config.TokenFile, "token-file", "", "file for the token of the first administrator; the broker makes this user if other machines can reach it and there are no users (default: admin.token in --data)")
+	flags.BoolVar(&config.RequireAuth, "require-auth", false, "require credentials from the first start, also on loopback or a Unix socket, as behind a proxy")
+	flags.StringVar(&config.TokenFile, "token-file", "", "file for the token of the first administrator; the broker makes this user if it requires credentials and there are no users (default: admin.token in --data)")
 	flags.StringVar(&config.Data, "data", "data", "data directory of the embedded PostgreSQL")
 	flags.StringVar(&config.DatabaseURL, "database-url", "", "URL of an existing PostgreSQL, version 15 or newer, instead of an embedded one; file:PATH reads the URL from a file, whose password may change")
 	flags.StringVar(&config.DirectURL, "direct-url", "", "URL of the same database without a transaction pooler, for migrations, replication and LISTEN (default: --database-url)")
@@ -61,7 +62,7 @@ func serveCommand(c *cli) *cobra.Command {
 	projections := flags.Bool("projections", true, "compute the statistics and other projections; one broker of a database is enough")
 	flags.Var(newParsedFlag(&config.Origins, "", listParser(httpapi.ParseOrigins)), "allow-origin", "origins whose pages may subscribe and consume, such as "+
 		"https://shop.example or http://localhost:*, separated by commas; default: the broker's own host")
-	flags.Var(newParsedFlag(&config.Hosts, "", listParser(httpapi.ParseHosts)), "allow-host", "host names of the broker that clients may use, such as leat.example, "+
+	flags.Var(newParsedFlag(&config.Hosts, "", listParser(httpapi.ParseHosts)), "allow-host", "host names by which direct requests may reach a broker without users, such as leat.example, "+
 		"separated by commas; localhost and IP addresses always work")
 	flags.Var(newParsedFlag(&config.Seal, "0", parseAge), "seal", "maximum age of an unsealed event, such as 1m; 0 disables sealing. With a signing key, the default is 1m")
 	flags.StringVar(&config.SigningKey, "signing-key", "", "file with the keys that sign checkpoints, from leat signing-key create "+
@@ -84,7 +85,7 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.Var(newParsedFlag(&config.ArchiveInterval, "1h", parseAge), "archive-interval", "with --archive: how long an event waits for the archive at most; each run adds a file")
 	var level slog.Level
 	flags.Var(newParsedFlag(&level, "info", parseLevel), "log-level", "log level: debug, info, warn or error; debug includes every request")
-	bindFlagsToEnv(flags, "config", "listen", "amqp", "metrics-listen", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-audiences", "oidc-access-clients", "oidc-secret-file", "oidc-name", "oidc-scopes", "oidc-ca", "oidc-token-file",
+	bindFlagsToEnv(flags, "config", "listen", "amqp", "metrics-listen", "require-auth", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-audiences", "oidc-access-clients", "oidc-secret-file", "oidc-name", "oidc-scopes", "oidc-ca", "oidc-token-file",
 		"data", "database-url", "direct-url", "replica-url", "copy", "tail", "decoder", "projections", "allow-origin", "allow-host",
 		"seal", "signing-key", "log-retention", "stats-retention", "log-partition-age", "input-budget", "disk-budget", "disk-reserve", "log-retention-archived", "archive", "archive-interval", "log-level")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {

@@ -1,12 +1,15 @@
 package cli
 
 import (
+	"log/slog"
+	"os"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"leat/api"
+	"leat/api/server"
 )
 
 func tokenCommand(c *cli) *cobra.Command {
@@ -16,7 +19,7 @@ func tokenCommand(c *cli) *cobra.Command {
 		Long: "Create and revoke API tokens. leat reads your own token from " + tokenVariable + ", or\n" +
 			"from the file that --token-file names.",
 	}
-	cmd.AddCommand(tokenCreateCommand(c), tokenRevokeCommand(c), tokenListCommand(c))
+	cmd.AddCommand(tokenCreateCommand(c), tokenRevokeCommand(c), tokenListCommand(c), tokenRecoverCommand(c))
 	return cmd
 }
 
@@ -39,6 +42,41 @@ func tokenCreateCommand(c *cli) *cobra.Command {
 		}
 		return c.printResult(token, "%s", token.Token)
 	})
+	return cmd
+}
+
+func tokenRecoverCommand(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "recover",
+		Short: "Create an administrator's token from access to the database, and print it",
+		Long: "Create a token for the oldest enabled administrator, and print it. If there is none, create one too.\n" +
+			"The command needs the broker's data directory or database URL instead of credentials. Brokers may keep running.",
+		Example: `  leat token recover --data data > admin.token
+  leat token recover --database-url postgres://leat@db.example/leat`,
+	}
+	var config server.Config
+	flags := cmd.Flags()
+	flags.StringVar(&config.Data, "data", "data", "data directory of the embedded PostgreSQL")
+	flags.StringVar(&config.DatabaseURL, "database-url", "", "URL of the broker's database, instead of --data")
+	rejectRepeatedOrEmpty(cmd, "data", "database-url")
+	bindFlagsToEnv(flags, "data", "database-url")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if flags.Changed("data") {
+			if flags.Changed("database-url") {
+				return usageErrorf(cmd, "give either --database-url or --data")
+			}
+			config.DatabaseURL = "" // a flag wins over the environment
+		}
+		if config.DatabaseURL == "" {
+			ignoreLibpqVariables()
+		}
+		config.Logger = newLogger(os.Stderr, slog.LevelWarn)
+		token, err := server.RecoverAdmin(cmd.Context(), config)
+		if err != nil {
+			return err
+		}
+		return c.printer(cmd).printResult(token, "%s", token.Token)
+	}
 	return cmd
 }
 

@@ -24,11 +24,12 @@ import (
 // proxied is a broker behind nginx.
 type proxied struct {
 	*testing.T
-	pool   *pgxpool.Pool
-	broker *process
-	url    string
-	caFile string
-	http   *http.Client
+	pool             *pgxpool.Pool
+	broker           *process
+	url              string
+	caFile           string
+	token, tokenFile string
+	http             *http.Client
 }
 
 // newProxied starts nginx with the manual's configuration. Only its addresses and certificates differ, and its timeout, which is the
@@ -45,9 +46,11 @@ func newProxied(t *testing.T) *proxied {
 	broker := serveProcess(t, "--database-url", database)
 	broker.Leat("channel", "declare", "orders")
 	broker.Leat("publish", "orders", `"parcel"`)
+	token := strings.TrimSpace(broker.Leat("user", "create", "ann", "--role", "admin", "--token"))
 
 	a := newAuthority(t)
 	a.sign("proxy", 2, forLoopback)
+	clitest.WriteFile(t, a.path("token"), token)
 	address := freeAddress(t)
 	site := recipe(t, "deployment.md", "proxy_read_timeout")
 	for manual, ours := range map[string]string{
@@ -66,7 +69,7 @@ func newProxied(t *testing.T) *proxied {
 	roots := x509.NewCertPool()
 	roots.AddCert(a.cert)
 	p := &proxied{
-		T: t, pool: pool, broker: broker, url: "https://" + address, caFile: a.path("ca.crt"),
+		T: t, pool: pool, broker: broker, url: "https://" + address, caFile: a.path("ca.crt"), token: token, tokenFile: a.path("token"),
 		http: &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}},
 	}
 	require.Eventually(t, func() bool { return p.plainStatus("/readyz") == http.StatusOK }, timeout, 20*time.Millisecond)
@@ -77,6 +80,7 @@ func newProxied(t *testing.T) *proxied {
 func (p *proxied) plainStatus(path string) int {
 	request, err := http.NewRequestWithContext(p.Context(), http.MethodGet, p.url+path, nil)
 	require.NoError(p, err)
+	request.Header.Set("Authorization", "Bearer "+p.token)
 	response, err := p.http.Do(request)
 	if err != nil {
 		return 0
@@ -87,7 +91,7 @@ func (p *proxied) plainStatus(path string) int {
 
 // start starts a program with the variables that make leat use the proxy.
 func (p *proxied) start(program string, args ...string) *process {
-	return clitest.Start(p.T, program, clitest.Environ("LEAT_URL="+p.url, "LEAT_CA_FILE="+p.caFile), args...)
+	return clitest.Start(p.T, program, clitest.Environ("LEAT_URL="+p.url, "LEAT_CA_FILE="+p.caFile, "LEAT_TOKEN="+p.token), args...)
 }
 
 func (p *proxied) leat(args ...string) *process { return p.start(clitest.Program(p.T), args...) }
@@ -181,10 +185,11 @@ func TestSlowReaderPassesTheProxy(t *testing.T) {
 		slowSeconds    = 80
 	)
 	p := newProxied(t)
-	p.broker.Exits(exitOK, strings.Repeat(`"`+strings.Repeat("x", 8000)+`"`+"\n", messages), "publish", "orders", "--lines")
+	p.broker.Exits(exitOK, strings.Repeat(`"`+strings.Repeat("x", 8000)+`"`+"\n", messages), "publish", "orders", "--lines", "--token-file", p.tokenFile)
 	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, p.url+"/v1/events?kind=message.published", nil)
 	require.NoError(t, err)
 	request.Header.Set("Accept", "application/x-ndjson")
+	request.Header.Set("Authorization", "Bearer "+p.token)
 	response, err := p.http.Do(request)
 	require.NoError(t, err)
 	defer func() { _ = response.Body.Close() }()

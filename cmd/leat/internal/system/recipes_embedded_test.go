@@ -85,6 +85,7 @@ func TestRecipeRestoreWithTheOriginalGone(t *testing.T) {
 	require.Equal(t, "{clerk}", o.sql(`select roles::text from pg_policies where tablename = 'carts'`))
 	require.Contains(t, o.fails("LEAT_TOKEN= leat status"), "unauthenticated")
 	require.Equal(t, "f", o.sql(`select has_function_privilege('public', 'leat_core.revoke_token'::regproc, 'execute')`))
+	o.run(`LEAT_TOKEN=$(leat token recover --data data/recovered) leat user list`)
 	o.run(`LEAT_TOKEN=$(cat data/recovered/admin.token) leat user list
 		leat trace "$(leat publish orders 1 --field messageId)" --proof >proof.json; leat verify --proof proof.json --key auditor.pub
 		leat archive --to nightly; leat verify --archive nightly`)

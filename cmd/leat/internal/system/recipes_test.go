@@ -107,8 +107,7 @@ func TestRecipesForAccess(t *testing.T) {
 	o := newOperator(t)
 	server := o.ownServer()
 	clitest.WriteFile(t, o.path("url"), server.TCPURL())
-	const serve = "leat serve --database-url file:url"
-	broker := o.serve(serve)
+	o.serve("leat serve --database-url file:url")
 	o.openShop()
 	sql := func(statements string) string { return clitest.InDatabase(t, server.URL(), statements) }
 
@@ -128,11 +127,8 @@ func TestRecipesForAccess(t *testing.T) {
 	o.run("leat ready --wait 1m")
 
 	// Lost administrator credentials
-	sql(recipe(t, "access.md", "delete from leat.users"))
-	broker.Stop(syscall.SIGTERM)
 	o.export("LEAT_TOKEN=")
-	o.serve(serve)
-	o.run(recipe(t, "access.md", "user create ann") + "echo $LEAT_TOKEN >token")
+	o.run("export LEAT_DATABASE_URL=file:url\n" + recipe(t, "access.md", "leat token recover") + "echo $LEAT_TOKEN >token")
 	o.export("LEAT_TOKEN=" + o.run("cat token"))
 	o.run("leat rebuild; leat archive --to nightly; leat restore --archive nightly --data restored")
 	o.trade()

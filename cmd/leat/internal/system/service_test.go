@@ -80,10 +80,16 @@ func TestService(t *testing.T) {
 	}
 	writePassword("credentials", password)
 	address := "unix:" + filepath.Join(dir, "leat.sock")
-	service := readService(t, dir, "LEAT_DATABASE_URL="+database.String(), "LEAT_LISTEN="+address)
+	service := readService(t, dir, "LEAT_DATABASE_URL="+database.String(), "LEAT_LISTEN="+address, "LEAT_DATA="+filepath.Join(dir, "data"))
 	service.start()
 
-	broker, err := client.New(address, client.Options{})
+	anonymous, err := client.New(address, client.Options{})
+	require.NoError(t, err)
+	defer anonymous.Close()
+	_, err = anonymous.Status(t.Context())
+	require.ErrorContains(t, err, "needs credentials")
+
+	broker, err := client.New(address, client.Options{TokenFile: filepath.Join(dir, "data", "admin.token")})
 	require.NoError(t, err)
 	defer broker.Close()
 	_, err = broker.DeclareChannel(t.Context(), "orders", api.ChannelSpec{})
