@@ -156,8 +156,8 @@ func retryWhileInUse(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logge
 	}
 }
 
-// redactDatabaseURL returns a database URL for display, with only the user, hosts and database, because other parameters
-// may be secret. Given the password, psql can connect to it.
+// redactDatabaseURL returns a database URL for display, with only the user, hosts, database and TLS settings, because other
+// parameters may be secret. Given the password, psql can connect to it.
 func redactDatabaseURL(database string) string {
 	parsed, err := pgsession.Parse(database)
 	if err != nil {
@@ -167,7 +167,7 @@ func redactDatabaseURL(database string) string {
 	address := url.URL{Scheme: "postgres", User: url.User(config.User), Path: "/" + config.Database}
 	port := strconv.Itoa(int(config.Port))
 	if strings.HasPrefix(config.Host, "/") { // the folder of a Unix socket
-		address.RawQuery = url.Values{"host": {config.Host}, "port": {port}}.Encode()
+		address.RawQuery = libpqQuery(map[string]string{"host": config.Host, "port": port})
 		return address.String()
 	}
 	hosts := []string{net.JoinHostPort(config.Host, port)}
@@ -175,5 +175,15 @@ func redactDatabaseURL(database string) string {
 		hosts = append(hosts, net.JoinHostPort(fallback.Host, strconv.Itoa(int(fallback.Port))))
 	}
 	address.Host = strings.Join(slices.Compact(hosts), ",")
+	address.RawQuery = libpqQuery(parsed.TLSParameters())
 	return address.String()
+}
+
+// libpqQuery encodes the query of a URL for libpq, which does not read + as a space.
+func libpqQuery(parameters map[string]string) string {
+	query := url.Values{}
+	for name, value := range parameters {
+		query.Set(name, value)
+	}
+	return strings.ReplaceAll(query.Encode(), "+", "%20")
 }

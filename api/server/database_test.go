@@ -1,9 +1,14 @@
 package server
 
 import (
+	"encoding/pem"
 	"fmt"
 	"log/slog"
+	"net/http/httptest"
+	"net/url"
 	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -31,13 +36,49 @@ func TestSessionsPlanAlike(t *testing.T) {
 func TestWithoutSecrets(t *testing.T) {
 	t.Parallel()
 	for database, want := range map[string]string{
-		"postgres://me:pw@db.example/shop?password=pw&sslpassword=pw&sslmode=disable": "postgres://me@db.example:5432/shop",
+		"postgres://me:pw@db.example/shop?password=pw&sslpassword=pw&sslmode=disable": "postgres://me@db.example:5432/shop?sslmode=disable",
 		"host=db.example user=me password=pw dbname=shop port=5433":                   "postgres://me@db.example:5433/shop",
 		"postgres://me:pw@a,b:5433/shop":                                              "postgres://me@a:5432,b:5433/shop",
 		"postgres://me:pw@/shop?host=/run/pg&port=5433":                               "postgres://me@/shop?host=%2Frun%2Fpg&port=5433",
 	} {
 		require.Equal(t, want, redactDatabaseURL(database))
 	}
+}
+
+func TestURLForDisplayKeepsTLSSettings(t *testing.T) {
+	issuer := httptest.NewTLSServer(nil)
+	issuer.Close()
+	dir := t.TempDir()
+	t.Chdir(dir)
+	t.Setenv("HOME", dir)
+	authority := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: issuer.Certificate().Raw}))
+	write := func(name, text string) {
+		require.NoError(t, os.MkdirAll(filepath.Dir(name), 0o700))
+		require.NoError(t, os.WriteFile(name, []byte(text), 0o600))
+	}
+	write("my ca.pem", authority)
+	write("url", "postgres://me:pw@db/shop?sslmode=require\n")
+	write(".pg_service.conf", "[shop]\nhost=db\nuser=me\npassword=pw\ndbname=shop\nsslmode=verify-ca\n")
+	check := func(database, want string) {
+		t.Helper()
+		require.Equal(t, "postgres://me@db:5432/shop?"+strings.ReplaceAll(want, "DIR/", url.QueryEscape(dir+"/")), redactDatabaseURL(database), database)
+	}
+	const address = "postgres://me:pw@db/shop"
+	check(address+"?sslrootcert=my%20ca.pem&sslmode=verify-full&pool_max_conns=4", "sslmode=verify-full&sslrootcert=DIR/my%20ca.pem")
+	check("host=db user=me password='pw sslsni=pw' dbname=shop sslmode = verify-ca sslrootcert='my ca.pem'", "sslmode=verify-ca&sslrootcert=DIR/my%20ca.pem")
+	check("jdbc:postgresql://db/shop?user=me&password=pw&ssl=true", "sslmode=require")
+	check("file:url", "sslmode=require")
+	check("service=shop", "sslmode=verify-ca")
+	check(address+"?sslrootcert=system&channel_binding=require&ssl_min_protocol_version=TLSv1.3&hostaddr=127.0.0.1",
+		"channel_binding=require&hostaddr=127.0.0.1&ssl_min_protocol_version=TLSv1.3&sslrootcert=system")
+	check(address+"?sslmode=disable&sslcert=me.crt&sslkey=me.key&sslpassword=pw", "sslcert=DIR/me.crt&sslkey=DIR/me.key&sslmode=disable")
+	check("host=db user=me dbname=shop sslmode=require sslsni=1;password=pw", "sslmode=require")
+
+	write(".postgresql/root.crt", authority)
+	t.Setenv("PGSSLMODE", "verify-full")
+	check(address, "sslmode=verify-full&sslrootcert=DIR/.postgresql%2Froot.crt")
+	t.Setenv("PGSSLROOTCERT", "missing.pem")
+	check(address+"?sslmode=verify-ca&sslrootcert=my%20ca.pem", "sslmode=verify-ca&sslrootcert=DIR/my%20ca.pem")
 }
 
 // lines is an io.Writer that sends each written line to the channel.

@@ -6,13 +6,9 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"os"
-	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
-	"github.com/jackc/pgservicefile"
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
@@ -21,6 +17,8 @@ type credentials struct {
 	parsed *pgconn.Config
 	server *tls.Config     // verifies the server; empty without TLS
 	client tls.Certificate // empty if there is none, or if only pgx can load it
+
+	tlsParameters map[string]string
 }
 
 // readCredentials parses a connection string, and reads all the files that it depends on.
@@ -39,10 +37,10 @@ func readCredentials(source string) (url string, _ *credentials, err error) {
 	if mayLeakPassword(parsed) {
 		return "", nil, errMalformed
 	}
-	read := &credentials{parsed: parsed, server: &tls.Config{}}
+	read := &credentials{parsed: parsed, server: &tls.Config{}, tlsParameters: readTLSParameters(url)}
 	if all := tlsConfigs(parsed); len(all) > 0 {
 		read.server = all[0]
-		read.client = loadClientCertificate(url)
+		read.client = loadClientCertificate(read.tlsParameters)
 	}
 	return url, read, nil
 }
@@ -124,26 +122,10 @@ func tlsConfigs(config *pgconn.Config) []*tls.Config {
 	return slices.DeleteFunc(all, func(secure *tls.Config) bool { return secure == nil })
 }
 
-var certificateParameterPattern = regexp.MustCompile(`(^|[?&\s])((?:sslcert|sslkey|service|servicefile)\s*=)`)
-
 // loadClientCertificate reads sslcert and sslkey, so that the pair can be kept. pgx reads them in each handshake, which
 // fails while only one of them has been replaced. A key that is encrypted is left to pgx.
-func loadClientCertificate(url string) tls.Certificate {
-	// pgx reveals only the parameters that it does not know, so rename these.
-	renamed, err := pgconn.ParseConfig(certificateParameterPattern.ReplaceAllString(url, "${1}leat.$2"))
-	if err != nil {
-		return tls.Certificate{}
-	}
-	home, _ := os.UserHomeDir() // without one, there are no default files
-	var service map[string]string
-	setting := func(name, defaultFile string) string { // in libpq's order of precedence
-		return cmp.Or(renamed.RuntimeParams["leat."+name], service[name], os.Getenv("PG"+strings.ToUpper(name)), filepath.Join(home, defaultFile))
-	}
-	if file, err := pgservicefile.ReadServicefile(setting("servicefile", ".pg_service.conf")); err == nil {
-		if found, err := file.GetService(setting("service", "")); err == nil {
-			service = found.Settings
-		}
-	}
-	pair, _ := tls.LoadX509KeyPair(setting("sslcert", ".postgresql/postgresql.crt"), setting("sslkey", ".postgresql/postgresql.key")) // empty on an error
+func loadClientCertificate(given map[string]string) tls.Certificate {
+	certificate := cmp.Or(given["sslcert"], homeFile(".postgresql/postgresql.crt"))
+	pair, _ := tls.LoadX509KeyPair(certificate, cmp.Or(given["sslkey"], homeFile(".postgresql/postgresql.key"))) // empty on an error
 	return pair
 }
