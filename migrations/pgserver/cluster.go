@@ -155,7 +155,7 @@ func (c *cluster) create(ctx context.Context, bin binaries, log *slog.Logger) er
 	if err != nil {
 		return err
 	}
-	return c.writeFile(filepath.Join(c.pgdata, "leat.conf"), defaultConf(disk))
+	return c.writeFile(filepath.Join(c.pgdata, "leat.conf"), defaultConf(disk, runtime.GOOS))
 }
 
 func (c *cluster) passwordFile() string { return filepath.Join(c.dir, "password") }

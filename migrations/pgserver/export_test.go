@@ -26,6 +26,9 @@ func StartOrphan(ctx context.Context, dir string) (pid int, exited <-chan struct
 	return s.PID(), s.child.exited, nil
 }
 
+// DefaultConf exports defaultConf.
+var DefaultConf = defaultConf
+
 // OrphanedSessionsIn exports orphanedSessionsIn.
 var OrphanedSessionsIn = orphanedSessionsIn
 

@@ -308,6 +308,12 @@ func TestInterruptedStart_System(t *testing.T) {
 	start(t, config(dir))
 }
 
+func TestOnlyMacOSGetsItsSyncMethod(t *testing.T) {
+	t.Parallel()
+	require.Contains(t, pgserver.DefaultConf(0, "darwin"), "\nwal_sync_method = fsync_writethrough\n")
+	require.NotContains(t, pgserver.DefaultConf(0, "linux"), "wal_sync_method")
+}
+
 func TestBadSetting_System(t *testing.T) {
 	t.Parallel()
 	cfg := config(tempDir(t))

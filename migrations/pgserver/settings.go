@@ -27,13 +27,23 @@ func sharedMemorySetting(conf string) string {
 
 // defaultConf returns the settings for a broker on a small machine that runs other programs too. On a
 // small disk, the write-ahead log takes at most a twentieth of the disk, as far as PostgreSQL can help it.
-func defaultConf(disk int64) string {
+func defaultConf(disk int64, system string) string {
 	wal := int64(2048)
 	if disk > 0 {
 		wal = min(wal, max(disk>>20/20, 64))
 	}
-	return fmt.Sprintf(leatConf, wal, min(wal/2, 256), 2*wal)
+	conf := fmt.Sprintf(leatConf, wal, min(wal/2, 256), 2*wal)
+	if system == "darwin" {
+		conf += macConf
+	}
+	return conf
 }
+
+// macConf makes PostgreSQL sync all its files with F_FULLFSYNC. It refuses this value on other systems.
+const macConf = `
+# On macOS, the other methods leave a commit in the drive's cache, which a power cut loses.
+wal_sync_method = fsync_writethrough
+`
 
 const leatConf = `# Written by Leat at every start: put your settings into postgresql.conf.
 
