@@ -71,6 +71,7 @@ type Config struct {
 	disableArchiving bool               // continuous archiving is to be turned off (Archive was set to ArchiveOff)
 	logID            domain.LogID       // the log that the database holds
 	schemaUpgraded   bool               // this start upgraded the schema, locking out older brokers
+	restoring        bool               // an archive is to fill the database, so the data folder may have lost its own
 
 	revertedConfiguration domain.Position // the config.applied event that parsedConfigFile is to replace, or 0
 

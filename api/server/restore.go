@@ -27,6 +27,7 @@ func Restore(ctx context.Context, config Config, from archive.RestoreConfig) (re
 	if err != nil {
 		return result, err
 	}
+	config.restoring = true
 	err = withDatabase(ctx, config, func(ctx context.Context, config Config, _ *pgserver.Server) error {
 		pool, err := pgsession.Open(ctx, config.DatabaseURL)
 		if err != nil {

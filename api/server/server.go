@@ -167,7 +167,7 @@ func withDatabase(ctx context.Context, config Config, run func(context.Context, 
 		return fmt.Errorf("resolve data folder: %w", err)
 	}
 	fresh := isNewInstallation(data)
-	database, err := pgserver.Start(ctx, pgserver.Config{DataDir: data, Logger: config.Logger})
+	database, err := pgserver.Start(ctx, pgserver.Config{DataDir: data, Logger: config.Logger, ReplaceLost: config.restoring})
 	if err != nil {
 		return fmt.Errorf("start PostgreSQL: %w", err)
 	}

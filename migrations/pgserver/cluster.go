@@ -222,6 +222,17 @@ func (c *cluster) writeFile(path, text string) error {
 
 func (c *cluster) portFile() string { return filepath.Join(c.dir, "port") }
 
+func (c *cluster) applicationFile() string { return filepath.Join(c.dir, "application.url") }
+
+// wasUsed reports whether the folder has had a database. Both files are written only once there is one, so an interrupted
+// first start leaves neither.
+func (c *cluster) wasUsed() bool {
+	return slices.ContainsFunc([]string{c.portFile(), c.applicationFile()}, func(file string) bool {
+		_, err := os.Stat(file)
+		return err == nil
+	})
+}
+
 // lastPort returns the port of the last start, so that a database URL stays valid. It returns 0 if there is none.
 func (c *cluster) lastPort() int {
 	text, err := os.ReadFile(c.portFile())

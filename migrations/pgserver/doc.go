@@ -13,6 +13,7 @@
 //   - A folder of another major version is never changed (TestOtherMajor_System).
 //   - If initdb is interrupted, no incomplete cluster remains: it works in a temporary folder,
 //     which is renamed at the end.
+//   - A folder that has lost its database is refused, except by a restore (TestClusterThatIsPutBack_System).
 //   - The URL stays the same after a restart, unless another program has taken the port
 //     (TestAddressIsKept_System).
 //   - Only this user, and users that can read the password file, can connect. The socket needs

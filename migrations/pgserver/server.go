@@ -37,6 +37,8 @@ type Config struct {
 	Logger *slog.Logger
 	// Settings are further server settings. They win over all others.
 	Settings map[string]string
+	// ReplaceLost allows a new, empty database in a folder that has lost its own. It is for a caller that then restores a backup.
+	ReplaceLost bool
 }
 
 // Server is a running PostgreSQL server.
@@ -59,7 +61,8 @@ type Server struct {
 
 // Start runs a server on the data folder, which it makes if necessary. It returns when the
 // database accepts connections. The context bounds only the start, which may take long
-// after a crash. The error may be a *NotFoundError, a *VersionError or a *LockedError.
+// after a crash. The error may be a *NotFoundError, a *VersionError or a *LockedError. A folder that has lost its
+// database is refused.
 func Start(ctx context.Context, cfg Config) (*Server, error) { return start(ctx, cfg, false) }
 
 func start(ctx context.Context, cfg Config, restoring bool) (*Server, error) {
@@ -110,6 +113,11 @@ func (s *Server) lockAndPrepareDir(ctx context.Context, restoring bool) (err err
 	if err := s.cluster.checkRestore(); err != nil {
 		return err
 	}
+	if s.cluster.major == 0 {
+		if err := s.refuseIfUsed("pgdata is missing or incomplete"); err != nil {
+			return err
+		}
+	}
 	s.cluster.noSync = s.cfg.Settings["fsync"] == "off"
 	if err := s.cluster.create(ctx, s.bin, s.log); err != nil {
 		return err
@@ -118,6 +126,16 @@ func (s *Server) lockAndPrepareDir(ctx context.Context, restoring bool) (err err
 		return err
 	}
 	return s.lock.writePID()
+}
+
+// refuseIfUsed keeps an empty database from taking the place of a lost one. It would have no users, and so be open to every
+// local program.
+func (s *Server) refuseIfUsed(loss string) error {
+	if s.cfg.ReplaceLost || s.cluster.restoring || !s.cluster.wasUsed() {
+		return nil
+	}
+	return fmt.Errorf("the data folder %s has lost its database: %s. Put the original pgdata back, or restore a backup with leat restore. "+
+		"To start over, without messages or users, move the folder away", s.cluster.dir, loss)
 }
 
 // reloadCluster reads the folder again, because another process may have made the cluster
@@ -157,10 +175,13 @@ func (s *Server) startOnAvailablePort(ctx context.Context) (err error) {
 			if last != 0 && last != s.port {
 				s.log.Warn("another program uses the port of PostgreSQL, which has another port now", "old", last, "port", s.port)
 			}
+			if err := s.createDatabase(ctx); err != nil { // first, because the port file marks the folder as used
+				return err
+			}
 			if err := s.cluster.writeFile(s.cluster.portFile(), strconv.Itoa(s.port)+"\n"); err != nil {
 				s.log.Warn("PostgreSQL will have another port at the next start", "error", err)
 			}
-			return s.createDatabase(ctx, last != 0 && !s.cluster.restoring)
+			return nil
 		}
 		said := err.Error()
 		left := slices.ContainsFunc(staleLockMessages, func(words string) bool { return strings.Contains(said, words) })
@@ -306,8 +327,8 @@ func (s *Server) connect(ctx context.Context) (*pgx.Conn, error) {
 	return config.Connect(ctx, "leat start")
 }
 
-// createDatabase creates the database if it is missing, and warns if it was expected to exist.
-func (s *Server) createDatabase(ctx context.Context, expected bool) error {
+// createDatabase creates the database of a new cluster.
+func (s *Server) createDatabase(ctx context.Context) error {
 	conn, err := s.connect(ctx)
 	if err != nil {
 		return err
@@ -321,9 +342,8 @@ func (s *Server) createDatabase(ctx context.Context, expected bool) error {
 	if err != nil || exists {
 		return err
 	}
-	if expected {
-		s.log.Warn("THE DATABASE IS GONE: this data folder was used before, but its cluster is new and empty, without messages or users. "+
-			"Unless you meant to start over, stop the broker, and put the old pgdata back or restore a backup", "data", s.cfg.DataDir)
+	if err := s.refuseIfUsed("the cluster in pgdata has no database " + superuserName); err != nil {
+		return err
 	}
 	_, err = conn.Exec(ctx, "create database "+superuserName)
 	return err
