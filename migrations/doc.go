@@ -60,6 +60,8 @@
 // A role that does not own the schema can use it if its version is right
 // (TestRunWithoutOwnership).
 //
+// The embedded server's login for applications gets its rights and objects in applications.go.
+//
 // # Mixed versions
 //
 // A release that changes a function also adds a migration, if only an empty one; TestUpgradeDatabase

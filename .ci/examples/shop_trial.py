@@ -141,7 +141,7 @@ class Trial:
         log = stack.enter_context((self.work / "log").open("a"))
         self.broker = stack.enter_context(Broker(folder / "leat.yml"))
         self.client = self.broker.client
-        self.db = stack.enter_context(psycopg.connect(self.broker.application_url, autocommit=True))
+        self.db = stack.enter_context(psycopg.connect(self.broker.database_url, autocommit=True))
         self.payments = stack.enter_context(closing(Payments()))
         self.to_database = stack.enter_context(closing(Proxy(self.db.info.port, WRONG_PASSWORD)))
         self.role = f"shop_{self.db.info.dbname}"
@@ -399,7 +399,7 @@ class Trial:
     @contextmanager
     def gate(self, table: str) -> Iterator[None]:
         """Holds back the commit of each transaction that has written to a table."""
-        with psycopg.connect(self.broker.application_url) as keeper:
+        with psycopg.connect(self.broker.database_url) as keeper:
             keeper.execute(f"lock table {table}_gate in exclusive mode")
             yield
 

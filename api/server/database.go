@@ -120,6 +120,9 @@ func migrateWithCheck(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logg
 	if err != nil {
 		return result, fmt.Errorf("migrate database: %w", err)
 	}
+	if err := migrations.ShareWithApplications(ctx, pool); err != nil {
+		return result, fmt.Errorf("set up the login for applications: %w", err)
+	}
 	if prefix, _, err := migrations.RolePrefix(ctx, pool); err == nil && result.From == 0 && prefix != migrations.DefaultRolePrefix {
 		logger.Info("another database uses the roles leat_*, so this one has its own", "roles", prefix+"_*")
 	}

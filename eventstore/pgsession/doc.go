@@ -34,7 +34,8 @@
 //
 // Connections have no statement, lock, transaction or idle-session timeout, because commands set their own.
 // idle_in_transaction_session_timeout is 15 s unless the URL sets it, so that a frozen broker releases its locks.
-// session_replication_role = replica becomes origin.
+// session_replication_role = replica becomes origin. On a server with the [ApplicationRole], the search path has no schema of
+// the database.
 //
 // # Silent connections
 //

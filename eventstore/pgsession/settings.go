@@ -17,6 +17,9 @@ import (
 // long a frozen broker holds locks.
 const IdleTimeout = 15 * time.Second
 
+// ApplicationRole is the login that the embedded server has for applications.
+const ApplicationRole = "leat_application"
+
 // settings maps lower-case names of PostgreSQL parameters to values.
 type settings map[string]string
 
@@ -105,7 +108,7 @@ const hasStandbyExpr = `current_setting('synchronous_standby_names') <> '' and n
 const inspectSessionSQL = `-- pgsession.inspectSession
 set local statement_timeout = 0; ` + setReadCommittedSQL + `;
 select pg_backend_pid(), current_setting('transaction_timeout', true), current_setting('session_replication_role'),
-    ` + serverStartExpr + `, ` + hasStandbyExpr + `, ` + synchronousCommitExpr
+    ` + serverStartExpr + `, ` + hasStandbyExpr + `, to_regrole('` + ApplicationRole + `') is not null, ` + synchronousCommitExpr
 
 // adaptToServer adapts the session settings to the connection's server, and reports whether the connection goes through a
 // pooler, and whether the server has synchronous standbys. It stores the server's start time in the connection's CustomData,
@@ -120,7 +123,7 @@ func (s settings) adaptToServer(ctx context.Context, conn *pgconn.PgConn) (pins 
 	}
 	row := results[2].Rows[0]
 	conn.CustomData()[serverStartKey] = string(row[3])
-	pins = settings{"synchronous_commit": string(row[5])}
+	pins = settings{"synchronous_commit": string(row[6])}
 	maps.Copy(pins, s)
 	if row[1] == nil { // transaction_timeout does not exist before PostgreSQL 17
 		delete(pins, "transaction_timeout")
@@ -129,6 +132,11 @@ func (s settings) adaptToServer(ctx context.Context, conn *pgconn.PgConn) (pins 
 	// values are left alone.
 	if string(row[2]) == "replica" {
 		pins["session_replication_role"] = "origin"
+	}
+	// There Leat is a superuser, and applications own the schema public. A function of theirs that matches the arguments of a
+	// call better than PostgreSQL's own would run with Leat's rights.
+	if string(row[5]) == "t" {
+		pins["search_path"] = "pg_temp"
 	}
 	return pins, string(row[0]) != strconv.FormatUint(uint64(conn.PID()), 10), string(row[4]) == "t", nil
 }

@@ -11,7 +11,6 @@ import (
 	"net"
 	"net/url"
 	"os"
-	"path/filepath"
 	"strconv"
 	"strings"
 
@@ -20,10 +19,6 @@ import (
 	"leat/eventstore/pgsession"
 )
 
-// applicationRole is the login of applications. It acts as the superuser, so that both own the same tables, but Leat's
-// schemas are not in its search path.
-const applicationRole = "leat_application"
-
 // PostgreSQL's default search path begins with the schema that is named like the role, which here is Leat's own. A new
 // database gets public first, and keeps leat for programs that leave the schema out. One that has been in use keeps its path:
 // "create table if not exists" would otherwise hide an application's table in leat behind an empty one.
@@ -31,16 +26,16 @@ const applicationStepsSQL = `-- pgserver.applicationSteps
 select concat_ws(';',
     case when to_regnamespace('leat') is null then 'alter role leat in database leat set search_path = public, leat' end,
     case when to_regrole($1::text) is null then
-        format('create role %1$I login in role leat; alter role %1$I set role = leat; alter role %1$I set search_path = public', $1::text)
+        format('create role %1$I login createdb; alter role %1$I set search_path = public', $1::text)
     end,
     case when to_regrole($1::text) is null or $3 then format('alter role %I password %L', $1::text, $2::text) end)`
 
-// AdmitApplications prepares the database for an application's own tables, which then go into the schema public. Call it
-// before the first migration. It returns a URL in the form that every driver and ORM parses: the loopback port, with a
-// password. The URL is kept in DataDir/application.url, which is as private as DataDir/password. If that file is
-// missing, the password is replaced.
+// AdmitApplications creates the login of applications, whose tables go into the schema public. Call it before the first
+// migration, after which migrations.ShareWithApplications gives the login its rights. It returns a URL in the form that every
+// driver and ORM parses: the loopback port, with a password. The URL is kept in DataDir/application.url, which is as private as
+// DataDir/password. If that file is missing, the password is replaced.
 func (s *Server) AdmitApplications(ctx context.Context) (string, error) {
-	file := filepath.Join(s.cluster.dir, "application.url")
+	file := s.cluster.applicationFile()
 	password, known := storedPassword(file)
 	if !known {
 		password = rand.Text()
@@ -55,10 +50,10 @@ func (s *Server) AdmitApplications(ctx context.Context) (string, error) {
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
 	if err := runApplicationSteps(ctx, conn, password, !known); err != nil {
-		return "", fmt.Errorf("set up the role %s: %w", applicationRole, err)
+		return "", fmt.Errorf("set up the role %s: %w", pgsession.ApplicationRole, err)
 	}
 	address := url.URL{
-		Scheme: "postgresql", User: url.UserPassword(applicationRole, password), Host: net.JoinHostPort("127.0.0.1", strconv.Itoa(s.port)),
+		Scheme: "postgresql", User: url.UserPassword(pgsession.ApplicationRole, password), Host: net.JoinHostPort("127.0.0.1", strconv.Itoa(s.port)),
 		Path: "/" + superuserName,
 	}
 	return address.String(), s.cluster.writeFile(file, address.String()+"\n")
@@ -81,7 +76,7 @@ func runApplicationSteps(ctx context.Context, conn *pgx.Conn, password string, i
 		return err
 	}
 	var steps string
-	if err := conn.QueryRow(ctx, applicationStepsSQL, applicationRole, verifier, isNewPassword).Scan(&steps); err != nil {
+	if err := conn.QueryRow(ctx, applicationStepsSQL, pgsession.ApplicationRole, verifier, isNewPassword).Scan(&steps); err != nil {
 		return err
 	}
 	_, err = conn.Exec(ctx, steps)

@@ -137,7 +137,7 @@ func TestApplicationsStayOutOfTheSchemaLeat_System(t *testing.T) {
 	application, err := s.AdmitApplications(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, "leat {leat,public}", answer(s.URL(), pathSQL), "existing tables stay reachable")
-	require.Equal(t, "leat {public}", answer(application, pathSQL))
+	require.Equal(t, "leat_application {public}", answer(application, pathSQL))
 	file := filepath.Join(s.DataDir(), "application.url")
 	info, err := os.Stat(file)
 	require.NoError(t, err)
@@ -153,7 +153,7 @@ func TestApplicationsStayOutOfTheSchemaLeat_System(t *testing.T) {
 	require.NoError(t, os.Remove(file))
 	rotated, err := s.AdmitApplications(t.Context())
 	require.NoError(t, err)
-	require.Equal(t, "leat {public}", answer(rotated, pathSQL))
+	require.Equal(t, "leat_application {public}", answer(rotated, pathSQL))
 	_, err = ask(t.Context(), application, pathSQL)
 	require.ErrorContains(t, err, "password authentication failed")
 

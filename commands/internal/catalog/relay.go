@@ -35,10 +35,19 @@ const (
 	maxRelayNameBytes = 200 // in bytes; leaves room for the prefix that the log adds
 )
 
-// This is not an SQL function, because it needs the session's search path, which Leat's functions override.
+// tableSchemaSQL looks for a table in the search path that the session began with, because package pgsession may have
+// replaced that path.
 const tableSchemaSQL = `-- commands.tableSchema
 select coalesce((
-    select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.oid = to_regclass(quote_ident($1))
+    select n.nspname
+    from pg_settings s
+    cross join regexp_matches(s.reset_val, '"((?:[^"]|"")*)"|([^\s,]+)', 'g') with ordinality m (name, place)
+    cross join lateral (select coalesce(replace(m.name[1], '""', '"'), lower(m.name[2]))) path (name)
+    join pg_namespace n on n.nspname = case path.name when '$user' then current_user::text else path.name end
+    join pg_class c on c.relnamespace = n.oid and c.relname = $1::text::name
+    where s.name = 'search_path' and has_schema_privilege(n.oid, 'usage')
+    order by m.place
+    limit 1
 ), 'public')`
 
 // DeclareRelay creates a relay, and is idempotent. If the relay exists with other settings, the error is

@@ -102,9 +102,18 @@ func (s *sandbox) createTemplate(ctx context.Context) error {
 		return err
 	}
 	defer pool.Close() // PostgreSQL copies only a database without sessions
-	_, err = server.Migrate(ctx, pool, s.Logger)
+	if _, err := server.Migrate(ctx, pool, s.Logger); err != nil {
+		return err
+	}
+	_, err = pool.Exec(ctx, shareFixturesSQL)
 	return err
 }
+
+// shareFixturesSQL lets the application under test use the tables that its test creates through the superuser's URL.
+const shareFixturesSQL = `-- sandbox.shareFixtures
+alter default privileges in schema public grant all on tables to ` + pgsession.ApplicationRole + `;
+alter default privileges in schema public grant all on sequences to ` + pgsession.ApplicationRole + `
+`
 
 // createDatabase copies files, which for a small database is faster than the default strategy.
 func (s *sandbox) createDatabase(ctx context.Context, name, from string) error {

@@ -323,6 +323,12 @@ func TestKit_System(t *testing.T) {
 		require.NoError(t, err)
 		defer application.Close(t.Context())
 		require.Equal(t, db.Config().Database, application.Config().Database)
+		_, err = db.Exec(t.Context(), `create table fixtures (id serial)`)
+		require.NoError(t, err)
+		_, err = application.Exec(t.Context(), `insert into fixtures default values; create schema shop; create table carts (); select leat.publish('orders', '1')`)
+		require.NoError(t, err)
+		_, err = application.Exec(t.Context(), `table leat.users`)
+		require.ErrorContains(t, err, "permission denied")
 		require.Eventually(t, func() bool {
 			var n int
 			return db.QueryRow(t.Context(), `select count(*) from pg_database where datname ~ '^sandbox_\d'`).Scan(&n) == nil && n == 1

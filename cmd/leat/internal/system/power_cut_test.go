@@ -47,7 +47,7 @@ func TestFilesSurviveAPowerCut(t *testing.T) {
 	token := broker.Leat("user", "create", "root", "--role", "admin", "--token")
 	tr.run([]string{"manifest.json"}, broker.Args("archive", "--to", in("backup/leat"), "--token-file", tokenFile(t, token))...)
 	tr.run([]string{"pgdata", "admin.token"}, "restore", "--archive", in("backup/leat"), "--data", in("restored"), "--new-token-file", in("tokens/admin.token"))
-	database := strings.TrimSpace(clitest.ReadFile(t, in("new/data/application.url")))
+	database := strings.TrimSpace(broker.Leat("status", "--field", "databaseUrl", "--token-file", tokenFile(t, token)))
 	toolsIn(t, clitest.InDatabase(t, database, `select setting from pg_config where name = 'BINDIR'`)).run("pg_dump", "-Fc", "-f", in("dump"), database)
 	tr.run([]string{"unfinished-restore", "signing.key"}, "restore", "--dump", in("dump"), "--data", in("loaded/data"), "--signing-key", in("signing.key"))
 

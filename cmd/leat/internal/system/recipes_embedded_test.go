@@ -14,8 +14,6 @@ import (
 	"leat/migrations/dbtest"
 )
 
-const databaseIsGone = "THE DATABASE IS GONE"
-
 func TestRecipeMajorUpgrade(t *testing.T) {
 	t.Parallel()
 	o := newOperator(t)
@@ -43,7 +41,6 @@ func TestRecipeMajorUpgrade(t *testing.T) {
 	require.NoFileExists(t, o.path("data/delete_old_cluster.sh"))
 
 	broker = o.serve("env " + recipe(t, "postgresql.md", "LEAT_POSTGRES_BIN=") + " leat serve")
-	require.NotContains(t, broker.Log(), databaseIsGone)
 	o.run(recipe(t, "backup.md", "--takeover") + recipe(t, "postgresql.md", "rm -r data/"))
 	require.Regexp(t, `^18\.`, o.sql("show server_version"))
 	o.trade()
@@ -52,7 +49,11 @@ func TestRecipeMajorUpgrade(t *testing.T) {
 
 	broker.Stop(syscall.SIGTERM)
 	o.run("rm -r data/pgdata")
-	require.Contains(t, o.serve("leat serve").Log(), databaseIsGone)
+	require.Contains(t, o.fails("leat serve"), "has lost its database")
+	o.run("leat restore --archive nightly --data data")
+	o.export("LEAT_TOKEN=" + o.run("cat data/admin.token"))
+	o.serve("leat serve")
+	o.trade()
 }
 
 func TestRecipeRestoreWithTheOriginalGone(t *testing.T) {
@@ -60,7 +61,8 @@ func TestRecipeRestoreWithTheOriginalGone(t *testing.T) {
 	o := newOperator(t)
 	broker := o.serve("leat serve")
 	o.openShop()
-	o.run(`psql "$(cat data/application.url)" -c 'create table carts as select 7' -c 'create role clerk' -c 'grant select on carts to clerk'
+	o.sql(`create role clerk`)
+	o.run(`psql "$(cat data/application.url)" -c 'create table carts as select 7' -c 'grant select on carts to clerk'
 		psql "$(cat data/application.url)" -c 'create policy own on carts to clerk using (true)'
 		leat log key >auditor.pub; leat archive --to nightly`)
 	const pseudonym = `select leat_core.pseudonym('ann')`
@@ -75,7 +77,6 @@ func TestRecipeRestoreWithTheOriginalGone(t *testing.T) {
 	require.Regexp(t, `(?m)^Restored positions 1 to \d+, `, o.run(restore))
 	require.Contains(t, o.fails(restore), "already has a database")
 	broker = o.serve("leat serve --data data/recovered --copy")
-	require.NotContains(t, broker.Log(), databaseIsGone)
 	o.run(recipe(t, "backup.md", "--takeover"))
 	broker.Stop(syscall.SIGTERM)
 	o.serve("leat serve --data data/recovered")
@@ -90,6 +91,7 @@ func TestRecipeRestoreWithTheOriginalGone(t *testing.T) {
 		leat trace "$(leat publish orders 1 --field messageId)" --proof >proof.json; leat verify --proof proof.json --key auditor.pub
 		leat archive --to nightly; leat verify --archive nightly`)
 	require.Equal(t, "7", o.run(`psql "$(cat data/recovered/application.url)" -Atc "select carts.* from carts, leat.publish('orders', '1')"`))
+	require.Equal(t, "carts", o.sql(ownedByApplicationsSQL))
 }
 
 func TestRestoreOfOddDumps(t *testing.T) {

@@ -24,6 +24,7 @@ func TestUpgradeCrashedDataFolder(t *testing.T) {
 		logsProgress := old.SQL(`select to_regclass('leat.archive_restore')`) != "" // formats 1 and 2 do not log relay progress
 		last, hasHome := old.SQL(`select max(position) from leat.events`), old.SQL(`select to_regclass('leat.home')`) != ""
 		unlogged := old.SQL(`select relpersistence from pg_class where oid = 'leat.queue_runs'::regclass`) == "u"
+		old.SQL(`create table carts ()`)
 		clitest.KillEverything(t, old.Process, folder)
 
 		restored, notes := restoreArchive(t, data.archive)
@@ -38,6 +39,8 @@ func TestUpgradeCrashedDataFolder(t *testing.T) {
 			}
 		}
 		require.Equal(t, "p", broker.SQL(`select relpersistence from pg_class where oid = 'leat.queue_runs'::regclass`))
+		require.Equal(t, "carts outbox outbox_offset_seq", broker.SQL(ownedByApplicationsSQL))
+		require.Equal(t, "f", broker.SQL(`select pg_has_role('leat_application', 'leat', 'member')`))
 		data.check(broker)
 		restored, _ = restoreArchive(t, data.archive) // now with files of both releases, and an erasure
 		verifyRestored(t, restored, "--expect", data.digest)
