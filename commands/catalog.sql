@@ -78,6 +78,9 @@ begin
             perform leat_core.lock_topology();
             "position" := leat_core.record_catalog('config.applied', null, actor, leat_core.without_changed_filters(c -> 'data'));
         end case;
+        if created and c @> '{"must_exist": true}' then
+            raise exception 'What was to be declared again does not exist.' using errcode = 'LE002';
+        end if;
         return next;
     end loop;
     if ops && array_remove(access, 'create_token') then

@@ -21,12 +21,20 @@ type declaration struct {
 	vhost        rabbitmq.VHost
 }
 
-// authorizeDeclaration checks the rights to declare a queue or exchange, and to publish to its dead-letter or alternate
-// exchange.
+// authorizeDeclaration checks the rights to declare a queue or exchange, and to route its messages to its dead-letter or
+// alternate exchange.
 func (c *connection) authorizeDeclaration(ctx context.Context, d declaration) error {
 	to := rabbitmq.VHost{}.Translate(d.Declaration).Fallback
-	if err := c.authorize(access.Configure, d.channelName, rabbitmq.Configure, d.Address); err != nil || to.Name == "" {
+	if err := c.authorize(access.Configure, d.channelName, rabbitmq.Configure, d.Address); err != nil {
 		return err
+	}
+	if to.Name != "" || !d.Exchange && rabbitmq.DeadLettersByKey(d.Arguments) {
+		if err := c.authorize(entry.ReadSource, d.channelName, rabbitmq.Read, d.Address); err != nil {
+			return err
+		}
+	}
+	if to.Name == "" {
+		return nil
 	}
 	fallback, err := c.resolve(ctx, to)
 	if err != nil && !isFault(err, notFound) {

@@ -182,8 +182,15 @@ func (ch *channel) bind(from, to string, toExchange bool, key string, arguments 
 	c := ch.connection
 	err = c.retryWhileUnavailable(func(ctx context.Context) error {
 		b, err := ch.resolveBinding(ctx, from, to, toExchange, key, arguments)
-		if err == nil {
-			_, err = c.server.Commands.Change(ctx, c.actor, commands.DeclareLink{Spec: b.spec, SourceID: b.source.ID, TargetID: b.target})
+		if err != nil {
+			return err
+		}
+		refusal := c.authorize(entry.ReadSource, b.source.Name, rabbitmq.Read, rabbitmq.AddressOf(c.vhost, b.source.Name, true))
+		_, err = c.server.Commands.Change(ctx, c.actor, commands.DeclareLink{
+			Spec: b.spec, SourceID: b.source.ID, TargetID: b.target, MustExist: refusal != nil,
+		})
+		if refusal != nil && hasCode(err, domain.ChannelNotFound) {
+			return refusal
 		}
 		return err
 	})

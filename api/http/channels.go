@@ -124,15 +124,17 @@ func (s *server) declareChannel(c *call) error {
 	if err != nil {
 		return err
 	}
-	if err := s.authorizeFallback(c, spec.AMQP); err != nil {
+	if err := s.authorizeDeclaredRoutes(c, entry.Redeclare, spec); err != nil {
 		return err
 	}
-	channel, created, err := s.Commands.DeclareChannel(c.ctx(), c.actor, wanted)
+	refusal := s.authorizeDeclaredRoutes(c, entry.DeadLetter, spec)
+	changed, err := s.Commands.Change(c.ctx(), c.actor, commands.DeclareChannel{Spec: wanted, MustExist: refusal != nil})
 	if err != nil {
-		return commands.InPolicy(err)
+		return refusalIfNew(refusal, commands.InPolicy(err))
 	}
+	channel := changed[0].Channel
 	status := http.StatusOK
-	if created {
+	if changed[0].Created {
 		status = http.StatusCreated
 	}
 	declared := channelOf(channel)
@@ -209,7 +211,7 @@ func (s *server) deleteChannel(c *call) error {
 }
 
 // authorizePolicyPatch checks the extra rights that two policy settings need: the operate right to change auditing, and the
-// configure right on the dead-letter target.
+// configure right on the dead-letter target. A new target needs more, which the callers check.
 func (s *server) authorizePolicyPatch(c *call, p *api.PolicyPatch) error {
 	if p.Audited != nil {
 		if err := s.authorize(c, access.Operate, ""); err != nil {
@@ -219,7 +221,7 @@ func (s *server) authorizePolicyPatch(c *call, p *api.PolicyPatch) error {
 	if p.DeadLetterTo == nil || *p.DeadLetterTo == "" {
 		return nil
 	}
-	return s.authorizeEntry(c, entry.DeadLetter, c.nameParam(), *p.DeadLetterTo)
+	return s.authorizeEntry(c, entry.Redeclare, c.nameParam(), *p.DeadLetterTo)
 }
 
 func channelOf(c commands.Channel) api.Channel {

@@ -3,12 +3,14 @@ package httpapi
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 
 	"leat/api"
 	"leat/api/access"
 	"leat/api/internal/entry"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries"
 )
@@ -21,6 +23,15 @@ func (s *server) authorizeEntry(c *call, way entry.Way, source, target string) e
 // authorizeEntryHidingNames is authorizeEntry for channels that were looked up, not named in the request.
 func (s *server) authorizeEntryHidingNames(c *call, way entry.Way, source, target string) error {
 	return way.Check(func(need access.Right, channel string) error { return s.authorizeHidingNames(c, need, channel) }, source, target)
+}
+
+// refusalIfNew returns the refusal of a new route, if there is one, in place of the error by which a declaration with MustExist
+// says that it would be new.
+func refusalIfNew(refusal, err error) error {
+	if refusal != nil && errors.Is(err, &domain.Error{Code: domain.ChannelNotFound}) {
+		return refusal
+	}
+	return err
 }
 
 // authorizeRepublish checks the rights to start a republish. A caller who may not publish to a queue can still recall its
@@ -62,10 +73,10 @@ func (s *server) authorizeResume(c *call, r *eventstore.Republish) error {
 	return err
 }
 
-// authorizeDeadLetterRoute checks changes that redirect a queue's dead letters without naming a target. Their routing key selects
-// the links of their target, so it needs the same right as choosing the target.
+// authorizeDeadLetterRoute checks a patch that may redirect a queue's dead letters. Their routing key selects the links of their
+// target, so it needs the same rights as choosing the target.
 func (s *server) authorizeDeadLetterRoute(c *call, p *api.PolicyPatch) error {
-	if p.DeadLetterKey == nil && p.DeadLetterTo == nil || s.hasRight(c, entry.DeadLetter.Target(), "") {
+	if p.DeadLetterKey == nil && p.DeadLetterTo == nil || s.hasRight(c, entry.DeadLetter.Target(), "") && s.hasRight(c, entry.ReadSource, c.nameParam()) {
 		return nil
 	}
 	queue, err := s.Queries.Channel(c.ctx(), c.nameParam())
@@ -77,6 +88,11 @@ func (s *server) authorizeDeadLetterRoute(c *call, p *api.PolicyPatch) error {
 	to := *cmp.Or(p.DeadLetterTo, &queue.DeadLetterTo)
 	key := *cmp.Or(p.DeadLetterKey, &queue.DeadLetterKey)
 
+	if to != "" && to != queue.DeadLetterTo {
+		if err := s.authorizeEntry(c, entry.DeadLetter, queue.Name, to); err != nil {
+			return err
+		}
+	}
 	// Without either setting, the arguments apply again, and they may send each dead letter to the queue that its own key names.
 	byKey := rabbitmq.DeadLettersByKey(rabbitmq.ParseArguments(amqp.Arguments)) || rabbitmq.DeadLettersByKey(rabbitmq.ParseArguments(amqp.PolicyArguments))
 	if byKey && to+key == "" && queue.DeadLetterTo+queue.DeadLetterKey != "" {
@@ -91,13 +107,15 @@ func (s *server) authorizeDeadLetterRoute(c *call, p *api.PolicyPatch) error {
 	return err
 }
 
-// authorizeFallback checks the AMQP attributes that say where a new channel's dead letters or unroutable messages go.
-func (s *server) authorizeFallback(c *call, a *api.AMQPSpec) error {
-	if a == nil {
-		return nil
-	}
-	if a.Fallback != "" {
-		if err := s.authorizeEntry(c, entry.DeadLetter, c.nameParam(), a.Fallback); err != nil {
+// authorizeDeclaredRoutes checks the settings and AMQP attributes that say where a channel's dead letters or unroutable
+// messages go.
+func (s *server) authorizeDeclaredRoutes(c *call, way entry.Way, declared api.ChannelSpec) error {
+	a := cmp.Or(declared.AMQP, &api.AMQPSpec{})
+	for _, target := range []string{*cmp.Or(declared.Policy.DeadLetterTo, new("")), a.Fallback} {
+		if target == "" {
+			continue
+		}
+		if err := s.authorizeEntry(c, way, c.nameParam(), target); err != nil {
 			return err
 		}
 	}
@@ -106,7 +124,7 @@ func (s *server) authorizeFallback(c *call, a *api.AMQPSpec) error {
 	_, hasExchange := arguments["x-dead-letter-exchange"].(string)
 	loneKey := arguments["x-dead-letter-routing-key"] != nil && !hasExchange
 	if loneKey || len(a.PolicyArguments) > 0 || rabbitmq.DeadLettersByKey(arguments) {
-		return s.authorizeEntry(c, entry.DeadLetter, c.nameParam(), "")
+		return s.authorizeEntry(c, way, c.nameParam(), "")
 	}
 	return nil
 }

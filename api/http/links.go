@@ -27,18 +27,19 @@ func (s *server) declareLink(c *call) error {
 	if err := c.decodeBody(&spec); err != nil {
 		return err
 	}
-	if err := s.authorizeEntry(c, entry.Link, spec.Source, spec.Target); err != nil {
+	if err := s.authorizeEntry(c, entry.Redeclare, spec.Source, spec.Target); err != nil {
 		return err
 	}
-	link, created, err := s.Commands.DeclareLink(c.ctx(), c.actor, spec)
+	refusal := s.authorizeEntry(c, entry.Link, spec.Source, spec.Target)
+	changed, err := s.Commands.Change(c.ctx(), c.actor, commands.DeclareLink{Spec: spec, MustExist: refusal != nil})
 	if err != nil {
-		return err
+		return refusalIfNew(refusal, err)
 	}
 	status := http.StatusOK
-	if created {
+	if changed[0].Created {
 		status = http.StatusCreated
 	}
-	return c.respond(status, linkOf(link))
+	return c.respond(status, linkOf(changed[0].Link))
 }
 
 // nilIfJSONNull returns nil for null. So null means the same as a missing field.
@@ -119,11 +120,29 @@ func (s *server) alterLink(c *call) error {
 		}
 		patch.RewriteKey = in.RewriteKey
 	}
+	if reroutes(declared, patch) {
+		if err := s.authorizeEntry(c, entry.Link, declared.Source, declared.Target); err != nil {
+			return err
+		}
+	}
 	link, err := s.Commands.AlterLink(c.ctx(), c.actor, declared.ID, patch)
 	if err != nil {
 		return err
 	}
 	return c.respond(http.StatusOK, linkOf(link))
+}
+
+// reroutes reports whether a patch enables a link or changes the key of its copies. Disabling one, like deleting it, gives
+// nobody a message.
+func reroutes(link queries.Link, patch commands.LinkPatch) bool {
+	switch {
+	case patch.Enabled != nil && *patch.Enabled && !link.Enabled:
+		return true
+	case patch.RewriteKey != nil:
+		return link.RewriteKey == nil || *link.RewriteKey != *patch.RewriteKey
+	default:
+		return patch.KeepKey && link.RewriteKey != nil
+	}
 }
 
 var deleteLinkDoc = operation{

@@ -16,14 +16,19 @@ type Way struct {
 	target access.Right
 }
 
+// ReadSource is the right that a route needs on its source, because whoever may take the messages of its target gets them too.
+const ReadSource = access.Consume | access.Read
+
 // The ways.
 var (
 	// Publish is a new message: alone, in a transaction, by a schedule, or as the first content of a stream.
 	Publish = Way{target: access.Publish}
 	// Link declares a link, a binding or an alternate exchange, or changes it.
-	Link = Way{[]access.Right{access.Configure}, access.Configure}
+	Link = Way{[]access.Right{access.Configure, ReadSource}, access.Configure}
 	// DeadLetter chooses the channel that gets the dead letters of a queue, or their routing key in it.
-	DeadLetter = Way{[]access.Right{access.Configure}, access.Configure}
+	DeadLetter = Way{[]access.Right{access.Configure, ReadSource}, access.Configure}
+	// Redeclare repeats the declaration of a link or a dead-letter target that exists. It must create and change nothing.
+	Redeclare = Way{[]access.Right{access.Configure}, access.Configure}
 	// Park chooses the queue in which a replication point parks messages.
 	Park = Way{[]access.Right{access.Consume}, access.Publish}
 	// Redrive sends dead letters, their corrections, or the messages of an error queue to a channel that the request names.
@@ -35,7 +40,7 @@ var (
 	// Recall copies past messages back into their own queue. The copies must follow no link.
 	Recall = Way{[]access.Right{access.Recover, access.Read}, access.Recover}
 	// Fork creates a stream that begins with the messages of another.
-	Fork = Way{[]access.Right{access.Consume | access.Read}, access.Configure}
+	Fork = Way{[]access.Right{ReadSource}, access.Configure}
 )
 
 // Check returns the first error that allow has for a right that the way needs.

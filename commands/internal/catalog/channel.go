@@ -57,13 +57,15 @@ func channelScanTargets(c *Channel) []any {
 // spec.Policy leaves out have their defaults. If the channel exists with other settings, the error is channel_conflict,
 // and its Field names the first one that differs. spec.AMQP and spec.Durable are not compared.
 func (d Declarations) DeclareChannel(ctx context.Context, actor string, spec ChannelSpec) (c Channel, created bool, err error) {
-	r, err := firstResult(d.Change(ctx, actor, DeclareChannel{spec}))
+	r, err := firstResult(d.Change(ctx, actor, DeclareChannel{Spec: spec}))
 	return r.Channel, r.Created, err
 }
 
 // DeclareChannel is a Change that declares a channel, like Declarations.DeclareChannel.
 type DeclareChannel struct {
 	Spec ChannelSpec
+	// With MustExist, a channel that would be new is not made, and the error is channel_not_found.
+	MustExist bool
 }
 
 // encode validates the declaration, and converts it to a request for the database. Whether the channel's kind allows
@@ -95,7 +97,7 @@ func (c DeclareChannel) encode(f *check.Faults) changeRequest {
 		f.Invalid(-1, "type", "is for exchanges only: a queue has a mode")
 	}
 	return changeRequest{
-		"op": "declare_channel", "name": declared.Name, "kind": declared.Kind, "mode": cmp.Or(declared.Mode, declared.Type, streamMode),
+		"op": "declare_channel", "must_exist": c.MustExist, "name": declared.Name, "kind": declared.Kind, "mode": cmp.Or(declared.Mode, declared.Type, streamMode),
 		"policy": encodePolicy(f, declared.Policy), "client": changeRequest{"amqp": rawJSONOrNull(declared.AMQP), "durable_stream": declared.Durable},
 	}
 }

@@ -53,6 +53,8 @@ type DeclareLink struct {
 	Spec spec.LinkSpec
 	// If these are not 0, the names must still belong to these channels, or the error is channel_not_found.
 	SourceID, TargetID domain.ChannelID
+	// With MustExist, a link that would be new is not made, and the error is channel_not_found too.
+	MustExist bool
 }
 
 // encode converts the declaration to a request for the database, and checks only that the values are well-formed. The
@@ -81,7 +83,7 @@ func (c DeclareLink) encode(f *check.Faults) changeRequest {
 	return changeRequest{
 		"op": "declare_link", "source": s.Source, "target": s.Target, "source_id": nullIfZero(c.SourceID), "target_id": nullIfZero(c.TargetID),
 		"match": nullIfZero(s.Match.Type), "pattern": s.Match.Pattern, "headers": rawJSONOrNull(s.Match.Headers),
-		"header_mode": nullIfZero(s.Match.Mode), "rewrite_key": s.RewriteKey, "enabled": s.Enabled,
+		"header_mode": nullIfZero(s.Match.Mode), "rewrite_key": s.RewriteKey, "enabled": s.Enabled, "must_exist": c.MustExist,
 	}
 }
 
