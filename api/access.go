@@ -9,7 +9,7 @@ import (
 // UserSpec describes a new user.
 type UserSpec struct {
 	Name        string       `json:"name" maxLength:"100" doc:"letters, digits and any of . _ - @"`
-	Role        string       `json:"role,omitempty" enum:"admin,operator,auditor,application" doc:"default application: the user may do only what its permissions allow"`
+	Role        string       `json:"role,omitempty" enum:"admin,operator,auditor,monitor,application" doc:"default application: the user may do only what its permissions allow"`
 	Password    string       `json:"password,omitempty" doc:"8 to 1000 bytes; default: the user has no password"`
 	Permissions []Permission `json:"permissions,omitempty" nullable:"false" doc:"rights on some channels, besides those of the role"`
 	Claims      []string     `json:"claims,omitempty" nullable:"false" doc:"such as groups=platform: a person whose OIDC token has one of these claims has the rights of the user"`
@@ -18,7 +18,7 @@ type UserSpec struct {
 
 // UserPatch changes a user. Missing fields keep their values.
 type UserPatch struct {
-	Role        *string       `json:"role,omitempty" enum:"admin,operator,auditor,application"`
+	Role        *string       `json:"role,omitempty" enum:"admin,operator,auditor,monitor,application"`
 	Password    *string       `json:"password,omitempty" doc:"\"\" removes the password; a new password ends the sessions of the user"`
 	Disabled    *bool         `json:"disabled,omitempty" doc:"true: the user can do nothing, and its connections end"`
 	Permissions *[]Permission `json:"permissions,omitempty" nullable:"false" doc:"replaces all permissions"`

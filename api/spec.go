@@ -164,9 +164,10 @@ type ScheduleSpec = spec.ScheduleSpec
 //
 // Fields:
 //
-//	Role        string       // default application: the user may do only what its permissions allow; one of admin, operator, auditor, application
+//	Role        string       // default application: the user may do only what its permissions allow; one of admin, operator, auditor, monitor, application
 //	Permissions []Permission // rights on some channels, besides those of the role
 //	Claims      []string     // such as groups=platform: a person whose OIDC token has one of these claims has the rights of the user
+//	Disabled    *bool        // true: the user can do nothing. If absent, an existing user stays as it is, and a new one is enabled
 type UserSettings = spec.UserSettings
 
 // Permission gives rights on all channels whose name matches a pattern.

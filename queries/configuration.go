@@ -143,5 +143,8 @@ func scheduleSpec(r Schedule) (string, spec.ScheduleSpec) {
 func userSpec(u User) (string, spec.UserSettings) {
 	s := spec.UserSettings{Role: omitDefault(u.Role, spec.RoleApplication), Claims: u.Claims}
 	s.Permissions = append(s.Permissions, u.Permissions...) // nil if there are none
+	if u.Disabled {
+		s.Disabled = new(true)
+	}
 	return u.Name, s
 }

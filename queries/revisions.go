@@ -183,7 +183,6 @@ type catalogPayload struct {
 // accessSettings holds all settings of a user or token, including those that a configuration file cannot express.
 type accessSettings struct {
 	spec.UserSettings
-	Disabled    bool       `json:"disabled,omitempty"`
 	Password    bool       `json:"password,omitempty"`
 	NewPassword bool       `json:"newPassword,omitempty"`
 	User        string     `json:"user,omitempty"`
@@ -220,7 +219,10 @@ func objectSettings(o revisions.ObjectState, kind string) (name string, s spec.S
 		return p.Schedule, schedule.Settings(), nil
 	case "user":
 		user := spec.UserSettings{Role: p.Role, Permissions: p.Permissions, Claims: p.Claims}
-		return p.User, spec.SettingsOf(accessSettings{UserSettings: user, Disabled: p.Disabled, Password: p.Password, NewPassword: p.NewPassword}), nil
+		if p.Disabled {
+			user.Disabled = new(true)
+		}
+		return p.User, spec.SettingsOf(accessSettings{UserSettings: user, Password: p.Password, NewPassword: p.NewPassword}), nil
 	case "token":
 		return p.Token, spec.SettingsOf(accessSettings{User: p.User, Label: p.Label, ExpiresAt: p.ExpiresAt}), nil
 	}

@@ -24,6 +24,7 @@ const (
 	Everyone   // needs no credentials
 	Cancel     // cancel waiting messages; requests that need it accept Recover too
 	Review     // see users, their rights and their tokens, without secrets
+	Monitor    // get the metrics of all channels
 )
 
 // OnChannel is any right on a channel. Cancel satisfies it too.
@@ -61,9 +62,10 @@ func (r Right) String() string {
 
 // roleRights has the rights that a role gives on everything.
 var roleRights = map[string]Right{
-	spec.RoleAdmin:       OnChannel | Operate | Administer | Review | SignedIn,
-	spec.RoleOperator:    OnChannel | Operate | SignedIn,
-	spec.RoleAuditor:     Read | Review | SignedIn,
+	spec.RoleAdmin:       OnChannel | Operate | Administer | Review | Monitor | SignedIn,
+	spec.RoleOperator:    OnChannel | Operate | Monitor | SignedIn,
+	spec.RoleAuditor:     Read | Review | Monitor | SignedIn,
+	spec.RoleMonitor:     Monitor | SignedIn,
 	spec.RoleApplication: SignedIn,
 }
 

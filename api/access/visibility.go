@@ -9,7 +9,10 @@ import (
 	"slices"
 	"strings"
 
+	"leat/api"
 	"leat/commands/rabbitmq"
+	"leat/eventstore/domain"
+	"leat/eventstore/spec"
 )
 
 // Sees reports whether the identity may know that a channel exists, and see its settings and counts. vhost is the
@@ -72,20 +75,20 @@ func matchesUnderPrefix(pattern, prefix string) bool {
 	return true
 }
 
-// SeesAllMetrics reports whether the identity has a right on all channels, or is the account of a scraper: a user without any
-// permission, on a channel or in a virtual host.
-func (g *Guard) SeesAllMetrics(id Identity) bool {
-	if g.Check(id, OnChannel, "") == nil {
-		return true
+// SeesAllMetrics reports whether the identity gets the metrics of all channels, or only of those that it sees. A user who could
+// see none is refused, so that a monitoring system with the wrong role fails instead of watching nothing.
+func (g *Guard) SeesAllMetrics(id Identity) (bool, error) {
+	if g.Check(id, Monitor, "") == nil || g.Check(id, OnChannel, "") == nil {
+		return true, nil
 	}
 	s := g.snapshot.Load()
 	if u, err := s.authenticatedUser(id, g.databaseNow()); err != nil || len(u.permissions) > 0 {
-		return false
+		return false, err
 	}
 	for vhost := range s.vhosts {
 		if g.Member(id, vhost) {
-			return false
+			return false, nil
 		}
 	}
-	return true
+	return false, domain.NewError(api.Forbidden, "The user %s has no permission on any channel. To get all metrics, it needs the role %s.", id.User, spec.RoleMonitor)
 }

@@ -33,7 +33,7 @@ users:
   visitor: {permissions: [{channels: payroll.inbox, rights: [configure, publish, consume, recover, read]}]}
   member: {}
   root: {}
-  scraper: {}
+  scraper: {role: monitor}
   classified: {}
 vhosts:
   /: {permissions: {root: {configure: '.*', write: '.*', read: '.*'}}}

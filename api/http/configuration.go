@@ -29,7 +29,7 @@ func ParseConfiguration(data []byte) (api.Configuration, error) {
 var getConfigurationDoc = operation{
 	id: "getConfiguration", summary: "Get a configuration that declares everything as it is now, or as it was",
 	description: "Settings that have their defaults are left out. Sections other than users are there even if they are empty. " +
-		"Users and virtual hosts are there only for administrators, and with asOf for auditors. A configuration does not say which users are disabled.",
+		"Users and virtual hosts are there only for administrators, and with asOf for auditors.",
 	query:     []parameter{asOfParameter()},
 	responses: okResponses[api.Configuration]("The configuration."),
 }

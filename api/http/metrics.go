@@ -15,7 +15,8 @@ import (
 
 var metricsDoc = operation{
 	id: "getMetrics", summary: "Get Prometheus metrics", highTraffic: true,
-	responses: []responseSpec{{http.StatusOK, "The metrics, in a text format of Prometheus.", nil, "text/plain"}},
+	description: "The role monitor gets all metrics. Other users get those of the channels that they see, and one without any permission is refused.",
+	responses:   []responseSpec{{http.StatusOK, "The metrics, in a text format of Prometheus.", nil, "text/plain"}},
 }
 
 // metrics has what the server measures itself, and the handler for all metrics.
@@ -52,8 +53,12 @@ func (s *server) newMetrics() *metrics {
 }
 
 func (s *server) getMetrics(c *call) error {
+	all, err := s.Access.SeesAllMetrics(c.identity)
+	if err != nil {
+		return err
+	}
 	handler := s.metrics.handler
-	if !s.Access.SeesAllMetrics(c.identity) {
+	if !all {
 		handler = promhttp.HandlerFor(prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
 			families, err := s.Metrics.Gather()
 			return s.visibleMetrics(c, families), err

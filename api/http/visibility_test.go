@@ -41,5 +41,9 @@ func TestLimitedUserSeesNothingForeign_Long(t *testing.T) {
 		require.NotEmpty(t, read[api.Found](admin.must(200, "POST", "/v1/find", search)).Messages)
 		require.Empty(t, read[api.Found](shop.must(200, "POST", "/v1/find", search)).Messages)
 	}
-	require.Contains(t, string(admin.user("prometheus", "application").must(200, "GET", "/metrics", "").body), "secret")
+	monitor := admin.user("prometheus", "monitor")
+	require.Contains(t, string(monitor.must(200, "GET", "/metrics", "").body), "secret")
+	monitor.must(403, "GET", mine, "")
+	admin.must(200, "PATCH", "/v1/users/shop", `{"permissions":[]}`)
+	require.Contains(t, shop.must(403, "GET", "/metrics", "").problem().Detail, "the role monitor")
 }

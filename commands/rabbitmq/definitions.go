@@ -31,6 +31,7 @@ type UserDefinition struct {
 	Tags         any    `json:"tags"` // a list, or text with commas
 	PasswordHash string `json:"password_hash"`
 	Limits       any    `json:"limits,omitempty"`
+	Disabled     bool   `json:"disabled,omitempty"` // only in Leat's own exports
 }
 
 // PermissionDefinition is the permission of a user in a virtual host.

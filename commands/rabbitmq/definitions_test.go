@@ -80,6 +80,13 @@ func TestImportNamesWhatItLeavesOut(t *testing.T) {
 	require.Len(t, report.LeftOut, 1)
 }
 
+func TestImportKeepsUsersDisabled(t *testing.T) {
+	t.Parallel()
+	made, _, err := rabbitmq.Convert([]byte(`{"queues": [], "users": [{"name": "ann", "tags": ["administrator"], "disabled": true}, {"name": "bob"}]}`), "")
+	require.NoError(t, err)
+	require.Equal(t, map[string]api.UserSettings{"ann": {Role: "admin", Disabled: new(true)}, "bob": {}}, made.Users)
+}
+
 func TestConvertDeclaresEmptyVHosts(t *testing.T) {
 	t.Parallel()
 	const queues = `"queues": [{"name": "q", "vhost": "shop"}]}`

@@ -89,16 +89,20 @@ func (c *converter) importUsers() {
 			continue
 		}
 		about := "user " + u.Name
-		users[u.Name] = spec.UserSettings{}
-		c.result.Users = users
+		var settings spec.UserSettings
+		if u.Disabled {
+			settings.Disabled = new(true)
+		}
 		for tag := range strings.FieldsFuncSeq(fmt.Sprint(u.Tags), func(r rune) bool { return strings.ContainsRune("[], ", r) }) {
 			if tag == "administrator" { // map to Leat's admin role, since RabbitMQ administrators can grant themselves any right
-				users[u.Name] = spec.UserSettings{Role: spec.RoleAdmin}
+				settings.Role = spec.RoleAdmin
 				c.warn("is an administrator, with all rights in all virtual hosts", about)
 			} else if u.Tags != nil && tag != "management" {
 				c.warn("the tag "+tag+" was left out", about)
 			}
 		}
+		users[u.Name] = settings
+		c.result.Users = users
 		c.warn("passwords are left out: make a token with leat token create", about)
 		c.warnAboutLimits(u.Limits, about)
 	}

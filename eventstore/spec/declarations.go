@@ -91,9 +91,10 @@ type ScheduleSpec struct {
 
 // UserSettings says what a user may do.
 type UserSettings struct {
-	Role        string       `json:"role,omitempty" enum:"admin,operator,auditor,application" doc:"default application: the user may do only what its permissions allow"`
+	Role        string       `json:"role,omitempty" enum:"admin,operator,auditor,monitor,application" doc:"default application: the user may do only what its permissions allow"`
 	Permissions []Permission `json:"permissions,omitempty" nullable:"false" doc:"rights on some channels, besides those of the role"`
 	Claims      []string     `json:"claims,omitempty" nullable:"false" doc:"such as groups=platform: a person whose OIDC token has one of these claims has the rights of the user"`
+	Disabled    *bool        `json:"disabled,omitempty" doc:"true: the user can do nothing. If absent, an existing user stays as it is, and a new one is enabled"`
 }
 
 // Permission gives rights on all channels whose name matches a pattern.

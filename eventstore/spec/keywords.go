@@ -38,6 +38,7 @@ const (
 	RoleAdmin       = "admin"       // may do everything
 	RoleOperator    = "operator"    // may do everything but change users
 	RoleAuditor     = "auditor"     // may read everything
+	RoleMonitor     = "monitor"     // may get all metrics
 	RoleApplication = "application" // may do what its permissions allow
 )
 

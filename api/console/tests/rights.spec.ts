@@ -38,7 +38,7 @@ test('the console and the broker agree on rights, and a reader is offered no com
   }
 
   const users = [
-    ...['operator', 'auditor', 'application'].map((role) => ({ role, permissions: [] })),
+    ...['operator', 'auditor', 'monitor', 'application'].map((role) => ({ role, permissions: [] })),
     ...['#', '*', 'shop', 'shop.*', 'shop.#', '#.orders', '*.#.eu'].map((channels, i) => ({
       role: 'application',
       permissions: [{ channels, rights: [i % 2 ? 'cancel' : 'recover', 'read'] }],

@@ -15,7 +15,7 @@ import (
 	"leat/eventstore/spec"
 )
 
-var roles = []string{spec.RoleAdmin, spec.RoleOperator, spec.RoleAuditor, spec.RoleApplication}
+var roles = []string{spec.RoleAdmin, spec.RoleOperator, spec.RoleAuditor, spec.RoleMonitor, spec.RoleApplication}
 
 var rights = []string{spec.RightConfigure, spec.RightPublish, spec.RightConsume, spec.RightRecover, spec.RightRead, spec.RightCancel}
 
@@ -25,7 +25,8 @@ type UserSpec struct {
 	Role        string // default RoleApplication
 	Password    string // "": the user has none
 	Permissions []spec.Permission
-	Claims      []string       // OIDC claims, such as groups=platform; a token with any of them gets this user's rights
+	Claims      []string // OIDC claims, such as groups=platform; a token with any of them gets this user's rights
+	Disabled    bool
 	Token       *access.Secret // a token to make with the user; nil: none
 }
 
@@ -44,7 +45,10 @@ func (d Declarations) CreateUser(ctx context.Context, actor string, declared Use
 	if len(declared.Name) > maxUserNameLength || !userNamePattern.MatchString(declared.Name) {
 		f.Invalid(-1, "name", userNameRule)
 	}
-	patch := UserPatch{Role: new(cmp.Or(declared.Role, spec.RoleApplication)), Password: &declared.Password, Permissions: &declared.Permissions, Claims: &declared.Claims}
+	patch := UserPatch{
+		Role: new(cmp.Or(declared.Role, spec.RoleApplication)), Password: &declared.Password, Disabled: &declared.Disabled,
+		Permissions: &declared.Permissions, Claims: &declared.Claims,
+	}
 	changes := []Change{patch.encode(&f, changeRequest{"op": "create_user", "name": declared.Name})}
 	if declared.Token != nil {
 		changes = append(changes, createToken{User: declared.Name, Secret: *declared.Token})

@@ -314,8 +314,10 @@ func (c *planExecutor) applyUser(ctx context.Context, action string, change *spe
 	case spec.ActionDelete:
 		return c.DeleteUser(ctx, c.actor, name)
 	case spec.ActionCreate:
-		_, err := c.CreateUser(ctx, c.actor, catalog.UserSpec{Name: name, Role: role, Permissions: permissions, Claims: claims})
+		_, err := c.CreateUser(ctx, c.actor, catalog.UserSpec{
+			Name: name, Role: role, Permissions: permissions, Claims: claims, Disabled: s.Disabled != nil && *s.Disabled,
+		})
 		return err
 	}
-	return c.AlterUser(ctx, c.actor, name, catalog.UserPatch{Role: &role, Permissions: &permissions, Claims: &claims})
+	return c.AlterUser(ctx, c.actor, name, catalog.UserPatch{Role: &role, Permissions: &permissions, Claims: &claims, Disabled: s.Disabled})
 }

@@ -32,10 +32,11 @@ const (
 	kindVHost    = "vhost"
 )
 
-// A pause is a temporary, operational setting, so a configuration that omits it leaves it unchanged.
+// Pausing, and disabling a user, are operational settings, so a configuration that omits one leaves it unchanged.
 const (
 	pausedSetting         = "policy.paused"
 	schedulePausedSetting = "paused"
+	disabledSetting       = "disabled"
 )
 
 // currentCatalog is the current catalog.

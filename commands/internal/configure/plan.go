@@ -171,6 +171,8 @@ func (d currentCatalog) isNoChange(s spec.SettingChange, c spec.Configuration) b
 	switch s.Setting {
 	case pausedSetting, schedulePausedSetting:
 		return len(s.To) == 0 || len(s.From) == 0 && string(s.To) == `""`
+	case disabledSetting:
+		return len(s.To) == 0 || len(s.From) == 0 && string(s.To) == "false"
 	case "parkIn": // a point whose parking queue was deleted stops like one that has none, and is exported as such
 		var queue string
 		return len(s.To) == 0 && json.Unmarshal(s.From, &queue) == nil && !hasQueue(d.Configuration, queue) && !hasQueue(c, queue)

@@ -45,6 +45,7 @@ func (d currentCatalog) warnings(before appliedConfig, c spec.Configuration, cha
 		note(isListed && settings[pausedSetting] != "" && wanted[pausedSetting] == "", "still paused, until leat resume or paused: false")
 		note(isListed && settings[schedulePausedSetting] != "" && wanted[schedulePausedSetting] == "",
 			"still paused, until leat schedule resume or paused: false")
+		note(isListed && settings[disabledSetting] != "" && wanted[disabledSetting] == "", "still disabled, until leat user alter --disabled=false or disabled: false")
 		if isListed {
 			settings = wanted
 		}

@@ -53,7 +53,7 @@ func (c *call) visibleDefinitions(export bool) (d rabbitmq.Definitions, err erro
 		addVHost(&d, name, all.VHosts[name])
 	}
 	for _, u := range declared.Users {
-		d.Users = append(d.Users, rabbitmq.UserDefinition{Name: u.Name, Tags: userTagsOfRole(u.Role)})
+		d.Users = append(d.Users, rabbitmq.UserDefinition{Name: u.Name, Tags: userTagsOfRole(u.Role), Disabled: u.Disabled})
 	}
 	if c.vhost != "" && len(vhosts) == 0 {
 		return d, notFoundError(c.vhost)
@@ -81,7 +81,7 @@ func userTagsOfRole(role string) []string {
 	switch role {
 	case spec.RoleAdmin:
 		return []string{"administrator"}
-	case spec.RoleOperator, spec.RoleAuditor:
+	case spec.RoleOperator, spec.RoleAuditor, spec.RoleMonitor:
 		return []string{"monitoring"}
 	}
 	return []string{}

@@ -3406,15 +3406,17 @@ class UserPatch(TypedDict):
     """\"\" removes the password; a new password ends the sessions of the user"""
     permissions: NotRequired[list[Permission]]
     """replaces all permissions"""
-    role: NotRequired[Literal["admin", "operator", "auditor", "application"]]
+    role: NotRequired[Literal["admin", "operator", "auditor", "monitor", "application"]]
 
 
 class UserSettings(TypedDict):
     claims: NotRequired[list[str]]
     """such as groups=platform: a person whose OIDC token has one of these claims has the rights of the user"""
+    disabled: NotRequired[bool]
+    """true: the user can do nothing. If absent, an existing user stays as it is, and a new one is enabled"""
     permissions: NotRequired[list[Permission]]
     """rights on some channels, besides those of the role"""
-    role: NotRequired[Literal["admin", "operator", "auditor", "application"]]
+    role: NotRequired[Literal["admin", "operator", "auditor", "monitor", "application"]]
     """default application: the user may do only what its permissions allow"""
 
 
@@ -3427,7 +3429,7 @@ class UserSpec(TypedDict):
     """8 to 1000 bytes; default: the user has no password"""
     permissions: NotRequired[list[Permission]]
     """rights on some channels, besides those of the role"""
-    role: NotRequired[Literal["admin", "operator", "auditor", "application"]]
+    role: NotRequired[Literal["admin", "operator", "auditor", "monitor", "application"]]
     """default application: the user may do only what its permissions allow"""
     token: NotRequired[bool]
     """whether to make a token, too; only this response shows it"""

@@ -10,6 +10,7 @@ import { Ago } from '../ui/value'
 
 const roles = {
   application: 'do only what its permissions allow',
+  monitor: 'get all metrics, as Prometheus does',
   auditor: 'read all messages, the log and the users, and change nothing',
   operator: 'do everything but change users',
   admin: 'do everything',

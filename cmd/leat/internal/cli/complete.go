@@ -50,7 +50,7 @@ func enumFlagChoices() map[string][]string {
 		"scope":                 words("all ancestors descendants"),
 		"from":                  words("earliest latest"),
 		"format":                words("ndjson parquet"),
-		"role":                  words("admin operator auditor application"),
+		"role":                  words("admin operator auditor monitor application"),
 		"tail":                  words("auto wal notify"),
 		"decoder":               words("pgoutput wal2json"),
 		"log-level":             words("debug info warn error"),

@@ -26,6 +26,7 @@ func userCommand(c *cli) *cobra.Command {
 			"  admin        may do everything\n" +
 			"  operator     may do everything but change users\n" +
 			"  auditor      may read everything, and change nothing\n" +
+			"  monitor      may get all metrics, as Prometheus does\n" +
 			"  application  may do only what --allow says",
 	}
 	cmd.AddCommand(userCreateCommand(c), userAlterCommand(c), userDeleteCommand(c), userListCommand(c), userShowCommand(c))
@@ -33,7 +34,7 @@ func userCommand(c *cli) *cobra.Command {
 }
 
 const (
-	roleFlagUsage     = "admin, operator, auditor or application"
+	roleFlagUsage     = "admin, operator, auditor, monitor or application"
 	allowFlagUsage    = "rights and a pattern of channels, such as 'publish,consume:orders.#'; repeat it for more. The rights are configure, publish, consume, cancel, recover and read"
 	claimFlagUsage    = "claim of a token of the OIDC issuer, such as groups=platform: its owner has the rights of the user; repeat it for more"
 	passwordFlagUsage = "read a password from the terminal or from stdin"

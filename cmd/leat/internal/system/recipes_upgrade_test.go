@@ -57,6 +57,7 @@ func TestRecipeNewReleaseWithOwnerRole(t *testing.T) {
 
 	rules := clitest.ReadFile(t, "../../../../docs/monitoring/alerts.yml")
 	clitest.WriteFile(t, o.path("alerts.yml"), rules)
+	o.run("leat user alter prometheus --role monitor")
 	o.writeScrapeConfig(broker)
 	o.run("curl -fsS -X POST " + prometheus + "/-/reload")
 	o.awaitOutput("curl -fsS "+prometheus+"/api/v1/query -d query=up==1", strings.TrimPrefix(broker.URL, "http://"))
