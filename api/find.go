@@ -14,7 +14,7 @@ type FindRequest struct {
 	DedupID    string            `json:"dedupId,omitempty"`
 	Headers    map[string]string `json:"headers,omitempty" doc:"names of headers, or paths in them such as customer.id, with the texts of their values. The text of the number 1 is the same as that of the string \"1\""`
 	Payload    map[string]string `json:"payload,omitempty" doc:"paths in a JSON payload, with the texts of their values: {\"order.id\":\"4711\"} finds {\"order\":{\"id\":4711}}. An element of an array has the path of the array"`
-	Since      *time.Time        `json:"since,omitempty" doc:"only messages that came to their channel at this time or later; default: a day before until, or before now, unless there is a from, a routingKey or a dedupId"`
+	Since      *time.Time        `json:"since,omitempty" doc:"only messages that came to their channel at this time or later; without since and from, the search covers all history, including the broker's archive"`
 	Until      *time.Time        `json:"until,omitempty" doc:"only messages that came before this time"`
 	From       domain.Position   `json:"from,omitempty" doc:"first position of the log to search"`
 	To         domain.Position   `json:"to,omitempty" doc:"last position of the log to search"`
@@ -30,7 +30,7 @@ type FindRequest struct {
 
 // Advance changes the request so that it continues after its response. It returns false if the search has ended.
 func (r *FindRequest) Advance(f Found) bool {
-	if r.Since == nil && r.From == 0 { // keep the default period from moving with the clock
+	if r.Since == nil && r.From == 0 { // the default period of a broker up to 1.14.0 must not move with the clock
 		r.Since = f.Since
 		r.AcrossGaps = true
 	}
@@ -43,11 +43,12 @@ func (r *FindRequest) Advance(f Found) bool {
 type Found struct {
 	Messages []StoredMessage  `json:"messages" nullable:"false" doc:"the newest first, with excerpts instead of payloads unless the request says full"`
 	Since    *time.Time       `json:"since,omitempty" doc:"beginning of the search, if it is a time"`
-	From     domain.Position  `json:"from" doc:"first position of the log to search"`
+	From     domain.Position  `json:"from" doc:"first position of the log to search; 0 if the request has no start, and the search has not reached the archive"`
 	To       domain.Position  `json:"to" doc:"last position of the log to search"`
 	Searched domain.Position  `json:"searched" doc:"the log is searched from the position to down to this one"`
+	Reached  *time.Time       `json:"reached,omitempty" doc:"only in the lines of a search that still runs: roughly the time that it has gone back to"`
 	BeforeID domain.MessageID `json:"beforeId,omitempty" doc:"present if the limit was reached within a batch of copies. To search on, send it along with to = searched - 1"`
-	Complete bool             `json:"complete" doc:"true: the whole range is searched; false: the search has reached its limit, still runs, or has left out the older archive although a search by key covers all history"`
+	Complete bool             `json:"complete" doc:"true: the whole range is searched; false: the search has reached its limit, still runs, or could not read the archive"`
 
 	Missing [][2]domain.Position `json:"missing,omitempty" nullable:"false" doc:"first and last positions of the gaps of the log in the range. Their messages are lost, and cannot be found"`
 

@@ -263,7 +263,7 @@ type Revision = spec.Revision
 //
 // Fields:
 //
-//	Reason    string // retention, period (the default one), limit, gap, rights or unsupported; later releases may add others
+//	Reason    string // retention, period (the default one), archive (it cannot be read), limit, gap, rights or unsupported; later releases may add others
 //	Detail    string // what is left out, and how to get it, in words
 //	Parameter string // the parameter with which another request gets the rest, such as since; absent if there is none
 type Omission = spec.Omission

@@ -175,3 +175,22 @@ func TestPageOfCopiesFromALargeBatch_Cost(t *testing.T) {
 	require.Equal(t, few, many)
 	b.requireSameReplay(b.loadPage(copies, 1<<24), slices.Concat(copies[:5], copies[895:]))
 }
+
+// A search without a start covers all history, but a recent hit costs the same however long that is.
+func TestRecentHit_Cost(t *testing.T) {
+	m := setupOn(t, dbtest.New(t)).newMeter()
+	b := setupOn(t, m.pool)
+	b.declare("q", commands.ChannelSpec{})
+	var costs []int64
+	for _, older := range []int{3000, 27_000} {
+		b.exec(fmt.Sprintf(`select leat.publish_batch('q', array_fill('{"n":2}'::bytea, array[3000])) from generate_series(1, %d)`, older/3000))
+		hit := b.publish("q", commands.Message{Payload: []byte(`{"n":1}`)})
+		b.exec(`vacuum analyze leat.events`)
+		f := payload("n", "1")
+		f.Limit = 1
+		_, blocks := m.measure(t, func() { require.Equal(t, hit, ids(b.find(f).Messages)) })
+		costs = append(costs, blocks)
+	}
+	t.Logf("blocks: %v", costs)
+	require.Less(t, costs[1], costs[0]*3/2)
+}

@@ -187,6 +187,7 @@ func TestFindInParts_Long(t *testing.T) {
 	require.Len(t, parts, 2)
 	require.Empty(t, parts[0].Messages)
 	require.Greater(t, parts[0].Searched, found.From)
+	require.WithinDuration(t, time.Now(), parts[0].Reached, time.Hour)
 	require.Zero(t, found.Since)
 	require.Equal(t, domain.Position(last), found.To)
 	require.Equal(t, found.From, found.Searched)
@@ -194,7 +195,7 @@ func TestFindInParts_Long(t *testing.T) {
 	found = b.find(queries.FindFilter{Content: queries.Content{Payload: map[string]string{"n": "2"}}, Limit: 10})
 	require.Len(t, found.Messages, 10)
 	require.False(t, found.Complete)
-	require.WithinDuration(t, time.Now().Add(-24*time.Hour), found.Since, time.Minute)
+	require.Zero(t, found.Since)
 	next := b.find(queries.FindFilter{Content: queries.Content{Payload: map[string]string{"n": "2"}}, Limit: 10, To: found.Searched - 1})
 	require.Equal(t, found.Messages[9].ID-1, next.Messages[0].ID)
 

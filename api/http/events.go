@@ -19,6 +19,7 @@ var listEventsDoc = operation{
 		"before the transaction, and after them the error busy, which names the session. With follow=true the response waits without a limit. " +
 		"A position or a cursor that the log has not reached is refused as position_ahead.\n\n" +
 		"A request that names a time, position or message that only the broker's archive has continues into the archive. " +
+		"So does one with a channel, kind, actor, routingKey or dedupId but no start, unless it follows new events in ascending order. " +
 		"The field omitted says what is left out. In NDJSON and Server-Sent Events, the header " + headerOmitted + " has that list.\n\n" +
 		"In NDJSON, an empty line shows that the broker still searches. If the response ends early, its last line is {\"error\": Problem}: " +
 		"continue after the last position that came. In Server-Sent Events, the position is the id, and the response always follows new events.",

@@ -19,7 +19,7 @@ import (
 
 var findMessagesDoc = operation{
 	id: "findMessages", summary: "Find messages by any text, or by their routing key, dedupId, headers or payload, the newest first", readOnly: true,
-	description: "A search by routingKey or dedupId uses an index, and covers the whole log, but the older archive only with since or from. The archive has no index of dedupIds, so such a search scans its period there. Any other scans the log from its end, where a million messages take some seconds.",
+	description: "Without since and from, a search goes back through the log and the broker's archive until it reaches its limit. A search by routingKey or dedupId uses an index, except for dedupIds in the archive. Any other is a scan, in which a million messages take some seconds. Ask for NDJSON to get each message as soon as it is found.",
 	bodies:      jsonBody[api.FindRequest](),
 	responses: []responseSpec{
 		jsonResponse[api.Found](http.StatusOK, "The messages, with their present state."),
@@ -147,6 +147,9 @@ func (s *server) searchResultOf(c *call, f queries.Found, full bool) api.Found {
 			found.Messages[i].EndedAt = utcOrNil(&m.End.At)
 			found.Messages[i].EndedBy = m.End.Actor
 		}
+	}
+	if !f.Reached.IsZero() {
+		found.Reached = utcOrNil(&f.Reached)
 	}
 	if !f.Since.IsZero() {
 		found.Since = utcOrNil(&f.Since)

@@ -33,10 +33,16 @@ type EventsFilter struct {
 
 	WithoutPayload bool
 
-	// WithArchive continues into the archive (see ContinueInto) if the filter names a time, position or message that
-	// only the archive has. OnOmitted, if set, is then told what is left out all the same, before the first event is read.
+	// WithArchive continues into the archive (see ContinueInto) if the filter names a time, position or message that only
+	// the archive has, or if it selects some events and has no start. OnOmitted, if set, is then told what is left out all
+	// the same. That happens before the first event is read, except that a reverse read with a limit learns what the archive
+	// lacks only when it gets there.
 	WithArchive bool
 	OnOmitted   func(spec.Omission) `json:"-"`
+
+	// defersArchive is for a reverse read that its limit may end in the database. Without a start, it opens the archive only
+	// when it gets there, so that recent events do not wait for that.
+	defersArchive bool
 }
 
 func (f *EventsFilter) omit(omitted []spec.Omission) {
@@ -54,6 +60,8 @@ func (l *Log) Events(ctx context.Context, f EventsFilter) (page []record.Event, 
 	if err != nil {
 		return nil, "", err
 	}
+	asked := f
+	f.defersArchive = f.Backwards
 	f.Limit = limit + 1 // one more, to see whether there is another page
 	stopsAtGap := !f.AcrossGaps && f.MessageID == 0
 	f.AcrossGaps = f.AcrossGaps || stopsAtGap
@@ -61,6 +69,7 @@ func (l *Log) Events(ctx context.Context, f EventsFilter) (page []record.Event, 
 	if err != nil {
 		return nil, "", err
 	}
+	r.archiveFollows = false // the next page has those events
 	f.omit(period.Omitted)
 	if !stopsAtGap {
 		f.omit(gapOmissions(period.Gaps))
@@ -85,8 +94,11 @@ func (l *Log) Events(ctx context.Context, f EventsFilter) (page []record.Event, 
 	case len(page) > limit:
 		page = page[:limit]
 		next = CursorAt(&f, page[limit-1].Position)
-	case !r.Done() || stopsAtGap:
+	case !r.Done() || stopsAtGap || period.ArchiveFollows && len(page) > 0:
 		next = CursorAt(&f, r.lastRead())
+	case period.ArchiveFollows:
+		asked.Cursor = CursorAt(&f, r.lastRead())
+		return l.Events(ctx, asked)
 	}
 	return page, next, nil
 }

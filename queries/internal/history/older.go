@@ -19,11 +19,15 @@ type OlderEvents struct {
 }
 
 // ReadNewer calls inDatabase to read a period's events after a position, and returns a reader of the others. It may call
-// inDatabase more than once.
-func (l *Log) ReadNewer(ctx context.Context, f EventsFilter, inDatabase func(db *Database, after domain.Position) error) (_ *OlderEvents, err error) {
+// inDatabase more than once. Without a start, the archive is opened only if inDatabase has not found enough, and is reported
+// as omitted if it cannot be read.
+func (l *Log) ReadNewer(
+	ctx context.Context, f EventsFilter, inDatabase func(db *Database, after domain.Position) (enough bool, err error),
+) (_ *OlderEvents, err error) {
 	f.Backwards = true
 	f.AcrossGaps = true
 	f.WithArchive = true
+	f.defersArchive = true
 	var p Period
 	err = l.locateForReader(ctx, &f, func(v *View, how reach) error {
 		period := f
@@ -33,7 +37,13 @@ func (l *Log) ReadNewer(ctx context.Context, f EventsFilter, inDatabase func(db 
 		if p, err = v.locate(ctx, period, 0, how); err != nil {
 			return err
 		}
-		return inDatabase(v.db, max(0, p.boundary-1))
+		enough, err := inDatabase(v.db, max(0, p.boundary-1))
+		if err == nil && p.ArchiveFollows && !enough {
+			v.optionalArchive()
+			p.Omitted = v.Omitted()
+		}
+		p.ArchiveFollows = false
+		return err
 	})
 	if err != nil {
 		return nil, err

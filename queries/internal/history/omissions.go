@@ -79,24 +79,12 @@ func (s historyStart) unread() spec.Omission {
 	}
 }
 
-// unsearched is the note of a search that has stopped at its default start.
-func unsearched(since time.Time, archived bool) spec.Omission {
-	older := "older messages"
-	if archived {
-		older += ", including those that retention has left to the archive"
-	}
-	return spec.Omission{
-		Reason: "period", Parameter: "since",
-		Detail: fmt.Sprintf("By default, the search goes back to %s. Give an earlier start to find %s.", since.UTC().Format(time.RFC3339), older),
-	}
-}
-
 const oldestEventSQL = `-- queries.oldestEvent
 select coalesce((select e.position from leat_core.next_event(1) e), $1)`
 
 // explainStart records what a period lacks before its start, and where the events begin that retention has kept there.
 func (v *View) explainStart(ctx context.Context, p *Period, f *EventsFilter, how reach) error {
-	if f.MessageID != 0 || !p.start.mayCut(f) { // a message that retention has dropped is refused
+	if f.MessageID != 0 || p.ArchiveFollows || !p.start.mayCut(f) { // a message that retention has dropped is refused
 		return nil
 	}
 	leftInArchive := v.boundary > 0 && p.boundary == 0
@@ -174,8 +162,8 @@ func (v *View) Omitted() []spec.Omission {
 		return nil
 	}
 	return []spec.Omission{{
-		Reason: "retention",
-		Detail: "The archive cannot be read now. Events that only the archive has, such as the circuit events of a dead letter, are left out.",
+		Reason: "archive",
+		Detail: "The archive cannot be read now. What only the archive has is left out, such as old messages and changes, or the circuit events of a dead letter.",
 	}}
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -42,10 +43,14 @@ type LogReader struct {
 	chunkFrom domain.Position // where the current forward read of the database has begun
 	scanned   []*record.Event // what the last scan of the archive has found, and Next has yet to return
 	scannedTo domain.Position // where that scan has ended
+	scannedAt time.Time       // the time of the last event that a scan has decoded
+
+	archiveFollows bool // after the remaining positions, the reader has yet to locate those in the archive
 }
 
 // ReadLog begins to read the log up to its current end.
 func (l *Log) ReadLog(ctx context.Context, f EventsFilter) (*LogReader, error) {
+	f.defersArchive = f.Backwards && f.Limit > 0 && !f.AcrossGaps // gaps that it passes have to be reported first
 	r, period, err := l.openLog(ctx, f)
 	if err != nil {
 		return nil, err
@@ -70,7 +75,7 @@ func (l *Log) newLogReader(f EventsFilter, p Period) *LogReader {
 	return &LogReader{
 		log: l, view: &View{db: l.primary, boundary: p.boundary}, filter: f, eventsLeft: cmp.Or(f.Limit, math.MaxInt),
 		remaining: p.Range, endPosition: p.end, nextRowLimit: firstChunkRows, maxBytes: maxChunkBytes, scanWindow: Range{1, 0},
-		withoutArchive: p.withoutArchive,
+		withoutArchive: p.withoutArchive, archiveFollows: p.ArchiveFollows,
 	}
 }
 
@@ -112,7 +117,7 @@ func (r *LogReader) chooseServer(ctx context.Context) error {
 // Done reports whether everything was read, up to the end of the log when ReadLog was called,
 // or up to the limit.
 func (r *LogReader) Done() bool {
-	return (r.remaining.Empty() && !r.mayAwaitOpenTx) || r.eventsLeft <= 0
+	return (r.remaining.Empty() && !r.mayAwaitOpenTx && !r.archiveFollows) || r.eventsLeft <= 0
 }
 
 // awaitOpenTransactions waits for open transactions. After that, the reader can read up to the end.
@@ -155,6 +160,11 @@ func (r *LogReader) Extend(ctx context.Context, settled domain.Position) error {
 // Next reads the next events, and calls visit for each. An event is valid until visit
 // returns. There may be no event, because each call reads only a bounded part of the log.
 func (r *LogReader) Next(ctx context.Context, visit func(*record.Event)) error {
+	if r.remaining.Empty() && r.archiveFollows && !r.Done() {
+		if err := r.continueInArchive(ctx); err != nil {
+			return err
+		}
+	}
 	r.reportProgress(ctx)
 	low := r.remaining.Low
 	inOrder := func(e *record.Event) {
@@ -173,7 +183,7 @@ func (r *LogReader) Next(ctx context.Context, visit func(*record.Event)) error {
 func (r *LogReader) reportProgress(ctx context.Context) {
 	left := max(0, int64(r.remaining.High-r.remaining.Low)+1)
 	r.maxRemaining = max(r.maxRemaining, left)
-	progress.Report(ctx, progress.Step{Name: "reading the log", Done: r.maxRemaining - left, Total: r.maxRemaining})
+	progress.Report(ctx, progress.Step{Name: StepAt("reading the log", r.scannedAt), Done: r.maxRemaining - left, Total: r.maxRemaining})
 }
 
 // readMore reads the next events, first waiting for open transactions if necessary. The low argument is the position at

@@ -58,6 +58,18 @@ func (r *LogReader) readChunkOrTurnToArchive(ctx context.Context, visit func(*re
 	return r.log.ReadOnPrimary(ctx, func(v *View) error { return v.CheckRetained(ctx, unread.Low) }) // the archive may begin later
 }
 
+// continueInArchive turns a reverse reader that has passed the beginning of the log into one of the older events.
+func (r *LogReader) continueInArchive(ctx context.Context) error {
+	rest := r.filter
+	rest.Cursor = CursorAt(&rest, r.lastRead())
+	rest.Limit = r.eventsLeft
+	older, err := r.log.ReadLog(ctx, rest)
+	if err == nil {
+		*r = *older
+	}
+	return err
+}
+
 // nextIsArchived reports whether the next position to read is before the log's beginning.
 func (r *LogReader) nextIsArchived() bool {
 	if r.filter.Backwards {
@@ -102,6 +114,9 @@ func (r *LogReader) readArchivedChunk(ctx context.Context, visit func(*record.Ev
 		r.advanceTo(r.scannedTo)
 	}
 	r.scanWindow, r.windowWasCheap = Range{1, 0}, !r.nextIsArchived()
+	if r.windowWasCheap { // the reader has left the archive
+		r.scannedAt = time.Time{}
+	}
 	return nil
 }
 
@@ -148,6 +163,7 @@ func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, la
 				size = size + record.VariableSizeBytes(e) + record.DecodedEventBytes
 			}
 			scanned++
+			r.scannedAt = w.At
 			if scanned < maxWindowEvents && len(events) < r.eventsLeft && size < maxBytes {
 				return true, nil
 			}

@@ -192,13 +192,13 @@ func Read(ctx context.Context, log *history.Log, f Filter) (events []Change, pag
 	if _, err := history.CheckFilter(&period); err != nil {
 		return nil, page, err
 	}
-	older, err := log.ReadNewer(ctx, period, func(db *history.Database, after domain.Position) error {
+	older, err := log.ReadNewer(ctx, period, func(db *history.Database, after domain.Position) (bool, error) {
 		events, err = stmt.Collect(ctx, db.Pool, scanChange, revisionsSQL, stmt.KindNames(kinds), stmt.NullIfEmpty(f.Channel), stmt.NullIfEmpty(f.Actor), last, limit+1,
 			stmt.OptionalTime(f.Since), stmt.OptionalTime(f.Before), after)
 		if err != nil {
-			return err
+			return false, err
 		}
-		return fillFromSnapshots(ctx, db, events)
+		return len(events) > limit, fillFromSnapshots(ctx, db, events)
 	})
 	if err == nil && !older.Done() {
 		events, err = continueRevisions(ctx, older, &f, events, limit+1)

@@ -24,6 +24,7 @@ import (
 
 // How much of the log one statement searches. This bounds the age of its snapshot.
 const (
+	firstFindEvents   = 1024
 	minFindEvents     = 4096
 	maxFindEvents     = 50_000
 	maxFindCandidates = 256      // candidate events from the key index
@@ -42,7 +43,7 @@ type FindFilter struct {
 	Content      Content
 	From, To     domain.Position  // positions of the messages' events, inclusive
 	BeforeID     domain.MessageID // within the event at To, select only messages with lower IDs; 0 selects all
-	Since, Until time.Time        // Since inclusive, Until exclusive; without Since, From, RoutingKey and DedupID, the search goes back a day
+	Since, Until time.Time        // Since inclusive, Until exclusive; without Since and From, the search covers all history
 	Limit        int              // 1 to MaxLimit; 0 is DefaultLimit
 	AcrossGaps   bool             // search on where positions are missing from the log; implied without Since and From
 
@@ -82,11 +83,12 @@ type Content struct {
 // Found is the result of Find so far, or a step of it.
 type Found struct {
 	Messages []record.Message     // with excerpts instead of payloads, the newest first
-	Since    time.Time            // the filter's Since, or its default
-	From, To domain.Position      // the range to search
+	Since    time.Time            // the filter's Since
+	From, To domain.Position      // the range to search; From is 0 while the range goes on in an archive that was not opened
 	Searched domain.Position      // all positions from this one up have been searched
+	Reached  time.Time            // in a step, roughly the time of that position; zero if it is not known
 	BeforeID domain.MessageID     // last ID found, if the limit was reached within the event at position Searched-1
-	Complete bool                 // the whole range is searched; otherwise the limit has ended the search, or a search by key has left out the older archive
+	Complete bool                 // the whole range is searched; otherwise the limit has ended the search, or the archive could not be read
 	Missing  [][2]domain.Position // the gaps of the log in the range, which cannot be searched
 	Omitted  []spec.Omission      // what lies before the range, unless the filter has excluded it
 
@@ -99,49 +101,48 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 		return found, err
 	}
 	open := f.Since.IsZero() && f.From == 0
-	whole := open && f.toKeyIndexQuery().HasKeyOrDedupID()
 	events := history.EventsFilter{From: f.From, To: f.To, Since: f.Since, Until: f.Until, RoutingKey: f.RoutingKey, Backwards: true, AcrossGaps: open || f.AcrossGaps}
-	var defaultStart time.Time
-	if open {
-		if defaultStart, err = log.SetDefaultSearchStart(ctx, &events, whole); err != nil {
-			return found, err
-		}
-		f.From = events.From
-		f.Since = events.Since
-	}
 	if err := history.CheckPeriod(events); err != nil {
 		return found, err
 	}
 	if err := f.check(); err != nil {
 		return found, err
 	}
-	since := cmp.Or(defaultStart, f.Since)
 	if history.NamesEmptyRange(f.From, f.To) {
-		return Found{Since: since, From: f.From, To: f.To, Searched: f.From, Complete: true}, nil
+		return Found{Since: f.Since, From: f.From, To: f.To, Searched: f.From, Complete: true}, nil
 	}
-	f.endedSince = since
-	if f.Ended != "" && f.selectsContent() && (!open || f.From == 0) { // they may have arrived at any time before
+	f.endedSince = f.Since
+	if f.Ended != "" && f.selectsContent() { // they may have arrived at any time before
 		f.Since = time.Time{}
 		events.Since = time.Time{}
 	}
-	period, err := log.PeriodToSearch(ctx, events, defaultStart, whole)
-	found = Found{Since: since, From: period.Low, To: period.High, Searched: period.High + 1, Missing: period.Gaps, Omitted: period.Omitted}
+	period, err := log.PeriodToSearch(ctx, events)
 	if err != nil {
 		return found, err
 	}
-	if len(found.Missing) > 0 && found.Missing[0][0] <= found.From {
-		found.From = min(found.Missing[0][1], found.To) + 1
-	}
-	if err := searchInSteps(ctx, log, f, &found, progress); err != nil {
+	found = Found{Since: f.endedSince, To: period.High, Searched: period.High + 1}
+	if err := searchInSteps(ctx, log, &f, period, &found, progress); err != nil {
 		return found, err
 	}
-	err = log.CheckStillRetained(ctx, period)
-	if whole && history.AsDropped(err) != nil { // a search of the whole log has no fixed start, so it only says what it has missed
-		found.Omitted, err = log.Dropped(ctx, 0, since)
+	if period.ArchiveFollows && f.wantsMore(ctx, &found) {
+		events.To = found.To
+		if period, err = log.WholePeriodToSearch(ctx, events, open && len(found.Messages) > 0); err != nil {
+			return found, err
+		}
+		if period.ArchiveFollows { // what was found is worth more than the archive's error
+			found.From = found.Searched
+			found.Omitted = slices.Compact(slices.Concat(found.Omitted, period.Omitted))
+			return found, nil
+		}
+		if err := searchInSteps(ctx, log, &f, period, &found, progress); err != nil {
+			return found, err
+		}
 	}
-	// Callers continue an incomplete search before its start, and a position of 0 would begin it again.
-	archiveLeft := whole && found.From > 1 && slices.ContainsFunc(found.Omitted, func(o spec.Omission) bool { return o.Reason == "period" })
-	found.Complete = found.Searched <= found.From && !archiveLeft
+	err = log.CheckStillRetained(ctx, period)
+	if open && history.AsDropped(err) != nil { // a search of all history has no fixed start, so it only says what it has missed
+		found.Omitted, err = log.Dropped(ctx, 0, time.Time{})
+	}
+	found.Complete = found.Searched <= found.From
 	if found.Complete && found.From > found.To {
 		empty := history.Range{Low: found.From, High: found.To}.ForResponse()
 		found.From, found.To = empty.Low, empty.High
@@ -177,17 +178,36 @@ func (f *FindFilter) stepContext(ctx context.Context, v *history.View) context.C
 	return v.ScanContext(ctx)
 }
 
-// searchInSteps searches the range of found until its end or the limit.
-func searchInSteps(ctx context.Context, log *history.Log, f FindFilter, found *Found, progress func(Found)) error {
+// wantsMore reports whether a search is below its limits.
+func (f *FindFilter) wantsMore(ctx context.Context, found *Found) bool {
+	return len(found.Messages) < f.Limit && found.bytes < maxFoundBytes(ctx)
+}
+
+// searchInSteps searches the rest of a period until its beginning or the limit.
+func searchInSteps(ctx context.Context, log *history.Log, f *FindFilter, period history.Period, found *Found, progress func(Found)) error {
+	low := period.Low
+	if gaps := period.Gaps; len(gaps) > 0 && gaps[0][0] <= low {
+		low = min(gaps[0][1], found.To) + 1
+	}
+	if !period.ArchiveFollows {
+		found.From = low
+	}
+	found.Missing = period.Gaps
+	found.Omitted = slices.Concat(period.Omitted, found.Omitted)
+	defer func() { found.Reached = time.Time{} }()
 	// Look further beyond the limit with each step, in case most events with a key are not messages.
-	for lookAhead := 1; found.Searched > found.From && len(found.Messages) < f.Limit && found.bytes < maxFoundBytes(ctx); lookAhead = min(4*lookAhead, maxFindCandidates) {
+	for lookAhead := 1; found.Searched > low && f.wantsMore(ctx, found); lookAhead = min(4*lookAhead, maxFindCandidates) {
 		found.reportProgress(ctx)
 		var step Found
 		var omitted []spec.Omission
 		f.window = f.windowAfter(found)
 		err := log.Read(ctx, func(v *history.View) (err error) {
-			step, err = continueSearch(f.stepContext(ctx, v), v, &f, *found, lookAhead)
+			step, err = continueSearch(f.stepContext(ctx, v), v, f, *found, low, lookAhead)
 			omitted = v.Omitted()
+			if err == nil && step.Searched > low && len(found.Messages)+len(step.Messages) < f.Limit { // the search goes on
+				step.Reached, err = v.TimeAt(ctx, step.Searched)
+				step.Reached = cmp.Or(step.Reached, found.Reached)
+			}
 			return err
 		})
 		if err != nil {
@@ -209,27 +229,34 @@ func searchInSteps(ctx context.Context, log *history.Log, f FindFilter, found *F
 }
 
 func (f *Found) reportProgress(ctx context.Context) {
-	progress.Report(ctx, progress.Step{Name: "searching", Done: int64(f.To + 1 - f.Searched), Total: int64(f.To + 1 - f.From)})
+	progress.Report(ctx, progress.Step{Name: history.StepAt("searching", f.Reached), Done: int64(f.To + 1 - f.Searched), Total: int64(f.To + 1 - f.From)})
 }
 
 // windowAfter returns how many events the next step scans. An export wastes the hits beyond its limit, because the next page
 // finds them again. So it scans only as far as the rate of hits so far suggests.
+//
+// A scan without a start begins with short steps, so that the cost of a recent hit does not depend on the history before it.
 func (f *FindFilter) windowAfter(found *Found) int {
-	if !f.Full || !f.selectsContent() || f.Limit <= maxFindCandidates {
-		return maxFindEvents
+	searched := int(found.To + 1 - found.Searched)
+	window := maxFindEvents
+	if f.From == 0 && f.Since.IsZero() && !f.toKeyIndexQuery().HasKeyOrDedupID() {
+		window = min(max(2*searched, firstFindEvents), window)
 	}
-	positionsPerHit := int(found.To+1-found.Searched) / (len(found.Messages) + 1)
-	return min(max((f.Limit-len(found.Messages))*(min(positionsPerHit, maxFindEvents)+1), minFindEvents), maxFindEvents)
+	if !f.Full || !f.selectsContent() || f.Limit <= maxFindCandidates {
+		return window
+	}
+	positionsPerHit := searched / (len(found.Messages) + 1)
+	return min(max((f.Limit-len(found.Messages))*(min(positionsPerHit, maxFindEvents)+1), minFindEvents), window)
 }
 
-// continueSearch continues a search, and returns the next step's results. It asks for lookAhead more hits than it needs.
-func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before Found, lookAhead int) (step Found, err error) {
+// continueSearch continues a search towards the position first, and returns the next step's results. It asks for lookAhead more hits than it needs.
+func continueSearch(ctx context.Context, v *history.View, f *FindFilter, before Found, first domain.Position, lookAhead int) (step Found, err error) {
 	limit := f.Limit - len(before.Messages)
 	examined := limit
 	if f.Ended != "" { // most hits may have ended otherwise
 		examined = request.MaxLimit
 	}
-	hits, low, err := findHits(ctx, v, f, history.Range{Low: before.From, High: before.Searched - 1}, examined+lookAhead)
+	hits, low, err := findHits(ctx, v, f, history.Range{Low: first, High: before.Searched - 1}, examined+lookAhead)
 	if err != nil {
 		return step, err
 	}

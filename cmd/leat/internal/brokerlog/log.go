@@ -89,8 +89,16 @@ func (l Log) Segments(ctx context.Context, after, to domain.Position) ([]json.Ra
 	return got.Segments, err
 }
 
-// Events implements archive.Source.
+// Events implements archive.Source. Without a position it names the beginning of the log, because the broker would otherwise
+// search its own archive too.
 func (l Log) Events(ctx context.Context, kind domain.Kind, from domain.Position) iter.Seq2[api.Event, error] {
+	if from == 0 {
+		log, err := l.Broker.Log(ctx)
+		if err != nil {
+			return func(yield func(api.Event, error) bool) { yield(api.Event{}, err) }
+		}
+		from = log.Begin
+	}
 	return l.Broker.StreamEvents(ctx, client.EventsFilter{From: from, Kinds: []domain.Kind{kind}, AcrossGaps: true})
 }
 
