@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -62,10 +63,19 @@ func (a *audited) expireAll() {
 	}
 }
 
+// exitCodeIf returns the exit code of a list that may be incomplete.
+func exitCodeIf(incomplete bool) int {
+	if incomplete {
+		return exitRefused
+	}
+	return exitOK
+}
+
 // foundIDs runs a search, and returns the IDs and the notes.
 func (a *audited) foundIDs(search string) (ids []string, notes string) {
 	a.T.Helper()
-	got := a.Exits(0, "", strings.Fields("find "+search+" --field messageId")...)
+	got := command(a.T.Context(), "", a.Args(strings.Fields("find "+search+" --field messageId")...)...)
+	require.Equal(a.T, exitCodeIf(got.Errs != "" && strings.Contains(search, "--since")), got.Code, "%s: %s", search, got.Errs)
 	return strings.Fields(got.Out), got.Errs
 }
 
@@ -74,10 +84,11 @@ func (a *audited) checkRangeIsAcceptedBack(search string) {
 	a.T.Helper()
 	find := func(flags string) api.Found {
 		got := clitest.Command(a.T.Context(), "", a.Args(strings.Fields("find -o json "+search+flags)...)...)
-		require.Contains(a.T, []int{exitOK, exitNoResult}, got.Code, "%s%s: %s", search, flags, got.Errs)
+		require.Contains(a.T, []int{exitOK, exitNoResult, exitRefused}, got.Code, "%s%s: %s", search, flags, got.Errs)
 		return clitest.Decode[api.Found](a.T, []byte(got.Out))
 	}
 	first := find("")
+	search = regexp.MustCompile(` --to \d+`).ReplaceAllString(search, "")
 	again := find(fmt.Sprintf(" --from %d --to %d", first.From, first.To))
 	assert.Equal(a.T, first.Messages, again.Messages, search)
 	rest := find(fmt.Sprintf(" --from %d --to %d", first.From, first.Searched-1))
@@ -328,7 +339,7 @@ func TestKeptMessagesWhileTheArchiveIsAway(t *testing.T) {
 		history := string(a.Get("/v1/messages/" + id + "/history?lineage=false"))
 		answers := []string{history}
 		for _, line := range []string{"log --message " + id, "log --reverse --message " + id} {
-			got := a.Exits(0, "", strings.Fields(line)...)
+			got := a.Exits(exitCodeIf(lacks), "", strings.Fields(line)...)
 			answers = append(answers, got.Out+got.Errs)
 		}
 		for _, answer := range answers {

@@ -157,7 +157,9 @@ func (c *call) droppedBeforeArchive(dir string, f *client.EventsFilter) []string
 		return nil
 	}
 	omitted, _ := queries.OfArchive(reader).Dropped(c.ctx(), max(f.From, domain.Position(f.MessageID)), f.Since)
-	return omissionsOf(api.EventPage{Omitted: omitted})
+	page := api.EventPage{Omitted: omitted}
+	c.noteCuts(page)
+	return omissionsOf(page)
 }
 
 // eventMatches applies the filter to an event, except for the positions. The broker does the

@@ -27,6 +27,7 @@ type cli struct {
 	output       outputFormat
 	field        *fieldSelection // nil without --field
 	csv          *csvExport      // nil without -o csv
+	completeness completeness    // of the answer that the command has printed
 	logOutput    io.Writer       // for the log of leat serve
 
 	connFingerprint string // fingerprint of the broker URL and credentials that connect last used

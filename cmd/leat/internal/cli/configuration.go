@@ -242,7 +242,7 @@ func configHistoryCommand(c *cli) *cobra.Command {
 		Short: "Show who changed what, newest first",
 		Long: "Show who changed channels, links, relays, mirrors, schedules, points, users and tokens, newest first. With a channel,\n" +
 			"show only that channel and what is attached to it. Only administrators and auditors see users and tokens.\n\n" +
-			"The history reaches back as far as the log does, and with --since into the broker's archive.",
+			"The history covers the log and the broker's archive.",
 	}
 	var filter client.RevisionsFilter
 	flags := cmd.Flags()

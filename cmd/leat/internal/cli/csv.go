@@ -21,7 +21,6 @@ type csvExport struct {
 	*spreadsheet.Writer
 	cmd       *cobra.Command
 	countRows func(int)
-	rows      int // written so far
 }
 
 // listsThings reports whether a command's result is a table. Commands that change something have none.
@@ -40,9 +39,7 @@ func (c *cli) prepareCSV(cmd *cobra.Command) error {
 	if !listsThings(canonicalCommandPath(cmd)) || c.field != nil || cmd.Flags().Changed("proof") {
 		return usageErrorf(cmd, "-o csv is for commands that list things, such as leat log, find and peek, and does not go with --field or --proof")
 	}
-	if limit := cmd.Flags().Lookup("limit"); limit != nil && !limit.Changed && limit.DefValue != "0" {
-		_ = limit.Value.Set("1000") // the largest page
-	}
+	useLargestPages(cmd)
 	run := cmd.RunE
 	out := rawUnlessTerminal(cmd.OutOrStdout())
 	c.csv = &csvExport{Writer: spreadsheet.NewWriter(out), cmd: cmd, countRows: func(int) {}}
@@ -64,31 +61,9 @@ func (c *cli) prepareCSV(cmd *cobra.Command) error {
 	return nil
 }
 
-// showPages shows a list that the broker returns in pages. With -o csv and without --limit it writes all pages from start
-// on, and otherwise only the first. read returns a page and the start of the next one, which is zero after the last.
-func showPages[Page any, Start comparable](c *call, start Start, read func(Start) (Page, Start, error), people func(*table, Page)) error {
-	allPages := c.csv != nil && !c.cmd.Flags().Changed("limit")
-	var end Start
-	for {
-		page, next, err := read(start)
-		if err != nil && allPages {
-			return withInterruptionNote(err, "the export is incomplete, with "+pluralize(c.csv.rows, "row"), "run the command again for a whole file")
-		} else if err != nil {
-			return err
-		}
-		if !allPages || next == end {
-			return c.show(page, func(t *table) { people(t, page) })
-		}
-		if err := c.writeRows(page); err != nil {
-			return err
-		}
-		start = next
-	}
-}
-
 // writeRows writes the items of a result as CSV, and reports what is missing among them.
 func (p printer) writeRows(result any) error {
-	if err := p.csv.writeItems(p.csv.rowsOf(result)); err != nil {
+	if err := p.csv.writeItems(rowsOf(p.csv.cmd, result)); err != nil {
 		return err
 	}
 	p.reportIncomplete(cutsOf(result)...)
@@ -101,9 +76,7 @@ func (x *csvExport) writeItems(items any) error {
 	if err := x.Write(items); err != nil {
 		return fmt.Errorf("write output: %w", err)
 	}
-	n := reflect.ValueOf(items).Len()
-	x.rows += n
-	x.countRows(n)
+	x.countRows(reflect.ValueOf(items).Len())
 	return nil
 }
 
@@ -114,7 +87,7 @@ type traceRow struct {
 }
 
 // rowsOf returns the slice that holds the items of a result.
-func (x *csvExport) rowsOf(result any) any {
+func rowsOf(cmd *cobra.Command, result any) any {
 	switch r := result.(type) {
 	case api.KeyPage:
 		return r.Messages
@@ -128,7 +101,7 @@ func (x *csvExport) rowsOf(result any) any {
 		return rows
 	}
 	list := reflect.Indirect(reflect.ValueOf(result))
-	for _, r := range resultTypesByCommand[canonicalCommandPath(x.cmd)] {
+	for _, r := range resultTypesByCommand[canonicalCommandPath(cmd)] {
 		if r.goType == list.Type() {
 			return list.FieldByNameFunc(func(name string) bool { return strings.EqualFold(name, r.itemsField) }).Interface()
 		}

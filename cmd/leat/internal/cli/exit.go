@@ -36,7 +36,7 @@ const exitCodesHelp = `Exit codes:
   2    wrong usage; nothing was tried
   3    verify: the queue views differ from the log, or the log, a proof or an archive differs from its seals; config plan: there are changes; reconcile: there are differences
   4    nothing found: poll got no message, there is no such channel or message, or there are no seals to verify
-  5    partly done: some receipts, ids, or messages of --partial were refused, or a full queue had no room for some; config plan: some changes are impossible; config import: an exchange, a queue or a binding was left out
+  5    incomplete: a list lacks something that no flag of yours has excluded. Partly done: some receipts, ids, or messages of --partial were refused, or a full queue had no room for some; config plan: some changes are impossible; config import: an exchange, a queue or a binding was left out
   130  interrupted
   141  the output is a pipe that its reader has closed`
 
@@ -54,6 +54,8 @@ var (
 	errUnsealed            = &exitError{exitNoResult, "nothing of the log is sealed: leat serve --seal 1m seals it regularly, and leat log seal seals it now"}
 	errNotReady            = &exitError{exitFailed, "the broker cannot serve now"}
 	errNoMessageFound      = &exitError{exitNoResult, "no message was found"}
+	errIncomplete          = &exitError{exitRefused, "the answer is incomplete"}
+	errDefaultLimit        = &exitError{exitRefused, "the answer has reached the default limit: give --limit, or export the list with -o csv or --field"}
 	errNoMessageDelivered  = &exitError{exitNoResult, "no message came"}
 	errSomeReceiptsRefused = &exitError{exitRefused, "some receipts were refused"}
 	errSomeUnchanged       = &exitError{exitRefused, "some messages stay as they were"}

@@ -42,6 +42,9 @@ func selectField(cmd *cobra.Command, name string) (*fieldSelection, error) {
 		return nil, usageErrorf(cmd, "the output of %s has no fields: leave out --field", cmd.CommandPath())
 	}
 	s.keepsBinaryExact = printsOneResult(cmd) && !isTerminal(cmd.OutOrStdout())
+	if listsThings(canonicalCommandPath(cmd)) && slices.ContainsFunc(s.resultTypes, s.selectsItems) {
+		useLargestPages(cmd)
+	}
 	var first error
 	for _, r := range s.resultTypes {
 		_, err := s.path(r.goType)
@@ -53,6 +56,20 @@ func selectField(cmd *cobra.Command, name string) (*fieldSelection, error) {
 		}
 	}
 	return nil, first
+}
+
+// selectsItems reports whether --field names something in each item of a list, rather than a field of the list itself.
+func (s *fieldSelection) selectsItems(r resultType) bool {
+	if r.goType == reflect.TypeFor[api.KeyPage]() { // the key's own fields take precedence over those of its messages
+		r.itemsField = "messages"
+	}
+	path, err := s.path(r.goType)
+	return err == nil && r.itemsField != "" && path[0] == r.itemsField
+}
+
+// selectsItemsOf is selectsItems for the type of a result.
+func (s *fieldSelection) selectsItemsOf(result any) bool {
+	return slices.ContainsFunc(s.resultTypes, func(r resultType) bool { return r.goType == reflect.TypeOf(result) && s.selectsItems(r) })
 }
 
 // check returns an error if --field names a field that value's type does not have. It is for commands whose result type

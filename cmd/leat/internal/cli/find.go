@@ -20,20 +20,20 @@ func findCommand(c *cli) *cobra.Command {
 		Short: "Find messages by any text, or by their payload, headers, dedupId or routing key",
 		Long: "Find messages, the newest first, and show what became of them. The messages were published to the channels, or\n" +
 			"copied there; the argument is a pattern, such as orders.#, where * is one word and # any number of words.\n" +
-			"A search by --key or --dedup-id covers the whole log, and uses an index in PostgreSQL. In an archive, --key\n" +
-			"reads the index of each file, and --dedup-id reads the whole period. Any other search scans the log, and goes\n" +
-			"back a day unless you give --since or --from.\n\n" +
+			"Without --since or --from, the search goes back through the log and the broker's archive until it reaches its\n" +
+			"limit. A search by --key or --dedup-id uses an index in PostgreSQL. In an archive, --key reads the index of\n" +
+			"each file, and --dedup-id reads the whole period. Any other search is a scan, which --since shortens.\n\n" +
 			"--text ignores case, and also matches inside longer words: eve@example.org finds steve@example.org. To export or\n" +
 			"erase one person's messages, use --payload, --header or --key, which compare whole values.\n\n" +
 			"--all lists the messages of the channels in a period, instead of searching for some. Without it, a search that has no\n" +
 			"condition is refused.\n\n" +
-			"--full and -o csv export all matching messages, with their payloads and histories.\n" +
-			"Exit code 4: no message was found.",
+			"--full and -o csv export all matching messages, with their payloads and histories. --field has all of them too.\n" +
+			"Exit code 4: no message was found. Exit code 5: there may be more, for example beyond the default limit.",
 		Example: `  leat find --key order-4711
   leat find --text 4711
   leat find --payload order.id=4711
   leat find 'orders.#' --header customer=42 --since 720h
-  leat find --payload email=ann@example.org --since 2020-01-01 -o csv > ann.csv
+  leat find --payload email=ann@example.org -o csv > ann.csv
   leat find orders --all --since 2026-03-01 --until 2026-04-01
   leat find --ended purged --dead-letters --since 2026-03-01 --until 2026-04-01`,
 	}
@@ -49,7 +49,7 @@ func findCommand(c *cli) *cobra.Command {
 	flags.VarP(&headers, "header", "H", "header, as name=text (repeatable)")
 	flags.StringVar(&request.DedupID, "dedup-id", "", "dedupId of the message")
 	key := flags.StringP("key", "k", "", "routing key")
-	flags.Var(&since, "since", "only messages that came to their channel at this time or later, or at most this long ago (default 24h; no limit with --key or --dedup-id)")
+	flags.Var(&since, "since", "only messages that came to their channel at this time or later, or at most this long ago (default: all history)")
 	flags.Var(&until, "until", "only messages that came before this time, or longer ago")
 	flags.Int64Var(&from, "from", 0, "first position of the log to search")
 	flags.Int64Var(&to, "to", 0, "last position of the log to search")
@@ -86,7 +86,7 @@ func findCommand(c *cli) *cobra.Command {
 // findPages calls visit with each step of a search, and returns how it ended. A full search may take many requests.
 func (c *call) findPages(request api.FindRequest, visit func(api.Found) error) (all api.Found, count int, err error) {
 	limit := request.Limit
-	if (request.Full || request.All) && !c.cmd.Flags().Changed("limit") {
+	if c.readsAllPages(all) || (request.Full || request.All) && !c.cmd.Flags().Changed("limit") {
 		limit = math.MaxInt
 		request.Limit = 1000
 	}
@@ -100,6 +100,11 @@ func (c *call) findPages(request api.FindRequest, visit func(api.Found) error) (
 		page.Messages = nil
 		if first {
 			all = page
+		}
+		for _, gap := range page.Missing {
+			if !slices.Contains(all.Missing, gap) {
+				all.Missing = append(all.Missing, gap)
+			}
 		}
 		all.From = page.From
 		all.Searched = page.Searched
@@ -129,7 +134,7 @@ func (c *call) find(request api.FindRequest) error {
 	}
 	defer out.lines.close()
 	defer runtime.KeepAlive(make([]byte, exportBallastBytes))
-	show, hide := showProgressBar("searching")
+	show, hide := showTimedProgressBar("searching")
 	var (
 		last   api.Found // the last step in the output
 		failed error     // of the output
@@ -141,7 +146,7 @@ func (c *call) find(request api.FindRequest) error {
 			last = f
 		}
 		if !f.Complete {
-			show(int64(f.To-f.Searched), int64(f.To-f.From))
+			show(int64(f.To-f.Searched), int64(f.To-f.From), f.Reached)
 		}
 		return failed
 	})
@@ -160,7 +165,7 @@ func (c *call) find(request api.FindRequest) error {
 	advice := out.howToGoOn(&last)
 	switch {
 	case advice == nil || failed != nil:
-		advice = []string{"the search is incomplete", "run the command again, or with a shorter --since"}
+		advice = []string{"the search is incomplete", "run the command again, or with a later --since"}
 	case c.ctx().Err() == nil: // such as a restart of the broker
 		c.reportIncomplete(advice...)
 	}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"io"
-	"reflect"
 	"time"
 
 	"leat/api"
@@ -31,9 +30,8 @@ func (c *call) foundOutput(request *api.FindRequest) (*foundOutput, error) {
 		o.streamsJSON = c.machineReadable && c.csv == nil && (request.Full || request.All)
 		return o, nil
 	}
-	path, err := c.field.path(reflect.TypeFor[api.Found]())
-	o.selectsMessages = err == nil && path[0] == "messages"
-	return o, err
+	o.selectsMessages = c.field.selectsItemsOf(api.Found{})
+	return o, c.field.check(api.Found{})
 }
 
 // maxPartBytes is the size of payloads after which their text is written, so that it does not double the memory of a page.
@@ -111,6 +109,7 @@ func (o *foundOutput) end(found api.Found) error {
 		if err := o.write(append(bytes.TrimPrefix(whole, []byte(messagesOpening)), '\n')); err != nil {
 			return err
 		}
+		o.noteCuts(found)
 		o.reportIncomplete(append(cutsOf(found), omissionsOf(found)...)...)
 		return nil
 	}
@@ -131,8 +130,8 @@ func (o *foundOutput) howToGoOn(last *api.Found) []string {
 		return nil
 	}
 	lines := []string{searchedRangeText(*last)}
-	if last.Since != nil { // a default or a duration would move with the clock
-		lines = append(lines, "to keep the period, give --since "+last.Since.UTC().Format(time.RFC3339Nano))
+	if last.Since != nil { // a duration would move with the clock
+		lines = append(lines, "to keep the period, give --since "+last.Since.UTC().Format(time.RFC3339Nano)+" instead")
 	}
 	if o.streamsJSON && o.written > 0 {
 		lines = append(lines, "the JSON is unfinished: add ]} to read its "+pluralize(o.written, "message"))

@@ -70,7 +70,7 @@ func TestExportOfSeveralPages(t *testing.T) {
 	begun := clitest.Decode[api.Found](t, []byte(cut.Out+"]}"))
 	advice := regexp.MustCompile(`--to \d+|--since \S+`).FindAllString(cut.Errs, -1)
 	require.Len(t, advice, 2, cut.Errs)
-	rest := broker.Exits(exitOK, "", with(strings.Fields(strings.Join(advice, " ")+" -o json")...)...).Out
+	rest := broker.Exits(exitOK, "", strings.Fields("find orders --all --full -o json "+strings.Join(advice, " "))...).Out
 	require.Equal(t, whole.Messages, append(begun.Messages, clitest.Decode[api.Found](t, []byte(rest)).Messages...))
 
 	require.Contains(t, fail("-o", "table").Errs, advice[0])

@@ -41,7 +41,8 @@ func logCommand(c *cli) *cobra.Command {
 		Short: "Print the events of the log",
 		Long: "Print the events of the log up to the settled position, as NDJSON: one event in each line, with the\n" +
 			"fields of the HTTP API. With -o table, the output is human-readable. What retention has dropped is read\n" +
-			"from the broker's archive, if --since or --from reaches back to it.\n\n" +
+			"from the broker's archive, if --since or --from reaches back to it. Without them, a filter such as --kind\n" +
+			"searches all history, unless you add --follow.\n\n" +
 			"If the connection is lost, the command connects again, and goes on after its last event. If reading\n" +
 			"fails, the error says how to continue. With --follow, it prints new events until you interrupt it.",
 		Example: `  leat log --channel orders --since 1h
@@ -144,10 +145,12 @@ func eventKindNames() string {
 // readLog writes the selected events. After an error it says how to continue.
 func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 	var (
-		last  domain.Position
-		notes []string
+		last    domain.Position
+		notes   []string
+		reasons []string
 	)
 	filter.OnOmitted = func(o api.Omission) {
+		reasons = append(reasons, o.Reason)
 		if filter.Follow { // there is no end at which to say it
 			c.reportIncomplete(omissionText(o))
 		} else {
@@ -161,12 +164,21 @@ func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 	} else {
 		last, printed.lines, err = c.printEvents(filter)
 	}
-	if err == nil && filter.Limit > 0 && printed.lines >= filter.Limit && !filter.Follow {
-		notes = append(notes, c.eventsBeyond(filter, last)...)
-	}
-	switch {
-	case isBrokenPipe(err), errors.Is(err, io.ErrClosedPipe):
+	if isBrokenPipe(err) || errors.Is(err, io.ErrClosedPipe) {
 		return nil // the reader of the output has closed it
+	}
+	switch limited := filter.Limit > 0 && printed.lines >= filter.Limit; {
+	case err != nil || filter.Follow:
+	case limited:
+		notes = append(notes, c.eventsBeyond(filter, last)...)
+		if filter.Backwards { // the limit came before the beginning of the log
+			reasons = slices.DeleteFunc(reasons, func(reason string) bool { return reason == cutByPeriod || reason == cutByRetention })
+		}
+	case filter.Backwards && filter.Limit > 0 && len(notes) == 0 && !namesStart(c.cmd):
+		notes = c.omittedBeforeHistory(filter)
+	}
+	c.completeness.add(reasons...)
+	switch {
 	case err == nil && last == 0 && !c.machineReadable && c.ctx().Err() == nil:
 		c.reportEmpty("events")
 		return nil
@@ -247,6 +259,16 @@ func (c *call) eventsBeyond(f client.EventsFilter, last domain.Position) []strin
 		return nil
 	}
 	return []string{"stopped at the --limit: " + next + " reads on"}
+}
+
+// omittedBeforeHistory says what retention has dropped from the archive too. The response to a reverse search with a limit
+// cannot say so, because it begins before the broker opens the archive.
+func (c *call) omittedBeforeHistory(f client.EventsFilter) []string {
+	f.Backwards = false
+	f.Cursor = ""
+	f.Limit = 1
+	page, _ := c.broker.Events(c.ctx(), f) // an error only costs the note
+	return omissionsOf(page)
 }
 
 func (c *call) printEvent(e *api.Event) error {

@@ -12,7 +12,10 @@ import (
 // and past a pipe.
 func (p printer) reportIncomplete(notes ...string) {
 	for _, note := range notes {
-		if p.csv == nil || p.csv.Lacks(note) {
+		if p.csv != nil {
+			p.csv.Lacks(note)
+		}
+		if p.completeness.isNew(note) {
 			fmt.Fprintln(p.errOut, "leat: incomplete:", terminalSafe(note))
 		}
 	}
@@ -35,21 +38,29 @@ func omissionText(o api.Omission) string {
 
 // reportNextPage says how to get the page after a result, if there is one.
 func (p printer) reportNextPage(result any) {
+	if flag := nextPageFlag(result); flag != "" {
+		p.reportIncomplete("there are more: " + flag)
+	}
+}
+
+// nextPageFlag returns the flag that asks for the page after a result, or "".
+func nextPageFlag(result any) string {
 	switch r := result.(type) {
 	case api.Reconciliation, *api.Reconciliation: // the command reads all pages
 	case api.StreamPage:
 		if r.Next < r.End {
-			p.reportIncomplete(fmt.Sprintf("there are more: --from %d", r.Next))
+			return fmt.Sprintf("--from %d", r.Next)
 		}
 	case api.KeyPage:
 		if r.Next > 0 {
-			p.reportIncomplete(fmt.Sprintf("there are more: --from %d", r.Next))
+			return fmt.Sprintf("--from %d", r.Next)
 		}
 	default:
 		if cursor := resultField[string](result, "NextCursor"); cursor != "" {
-			p.reportIncomplete("there are more: --cursor " + cursor)
+			return "--cursor " + cursor
 		}
 	}
+	return ""
 }
 
 // cutsOf says where a limit or a gap of the log has cut a result short, apart from further pages. A table says that in

@@ -46,14 +46,15 @@ var questions = []question{
 	{"GET /v1/events?since={since}&channel=orders", "log --since {since} --channel orders -r", "events", true, true},
 	{"GET /v1/events?from=1&channel=orders&kind=message.acked", "log --from 1 --kind channel.altered", "events", true, true},
 	{"GET /v1/events?from=1&routingKey=ada&order=desc", "log --from 1 --key ada", "events", true, true},
+	{"GET /v1/events?channel=orders", "log --channel orders -r", "events", true, true},
 	{"GET /v1/events?messageId={id}&since={since}", "log --message {id} -r", "events", true, true},
-	{"GET /v1/config/history", "config history", "revisions", true, false},
+	{"GET /v1/config/history", "config history", "revisions", true, true},
 	{"GET /v1/config/history?since={since}", "config history --since {since}", "revisions", true, true},
 	{"GET /v1/config/history?since={recent}", "config history --since {recent}", "revisions", true, true},
 	{"GET /v1/config/history?since={until}", "config history --until {until}", "revisions", true, true},
 	{"GET /v1/config/history?since={since}&channel=orders", "config history --since {since} --kind point,link --actor tester", "revisions", true, true},
-	{`POST /v1/find {"routingKey":"ada"}`, "find --key ada", "messages", true, false},
-	{`POST /v1/find {"text":"order"}`, "find --text order", "messages", true, false},
+	{`POST /v1/find {"routingKey":"ada"}`, "find --key ada", "messages", true, true},
+	{`POST /v1/find {"text":"order"}`, "find --text order", "messages", true, true},
 	{`POST /v1/find {"text":"order","since":"{since}"}`, "find --key ada --since {since}", "messages", true, true},
 	{`POST /v1/find {"ended":"purged","since":"{since}"}`, "find --ended redriven --dead-letters --full --since {since}", "messages", true, true},
 	{`POST /v1/find {"text":"order","full":true,"since":"{since}"}`, "find --text order --ended purged --since {until}", "messages", true, true},
@@ -215,6 +216,9 @@ func (s *shop) byCommand(q question, limited bool) answer {
 	admits := regexp.MustCompile(`leat: incomplete: |events_gone|retention has dropped|missing from the log|"missing":\[\[`).MatchString(got.Errs + got.Out)
 	answered := got.Code == 0 || got.Code == exitDifferent
 	require.True(s.T, admits || answered, "%s: %s", q.command, got.Errs)
+	if admits && !limited && strings.Contains(q.command, "--since") {
+		assert.NotZero(s.T, got.Code, "a script has to notice it too: %s: %s", q.command, got.Errs)
+	}
 	if args[0] != "log" && answered {
 		got.Out = string(clitest.Decode[map[string]json.RawMessage](s.T, []byte(got.Out))[q.items])
 	}
@@ -335,12 +339,6 @@ func TestLogContinuesIntoTheArchive(t *testing.T) {
 	}](t, clitest.Value[api.Event](s.Process, "log", "--kind", "log.dropped", "-n", "1").Data)
 	assert.Equal(t, []any{*oldest.FirstAt, *oldest.LastAt, "1ns", true}, []any{dropped.FirstAt, dropped.LastAt, dropped.Retention, dropped.Archived})
 	assert.Contains(t, s.Exits(exitDifferent, "", "verify", "--chain", "--expect", strings.Repeat("ab", 32)).Errs, "retention may have dropped")
-
-	// Two days from now, the default period of a search no longer reaches the archive.
-	found := clitest.Value[api.Found](s.Process, "find", "--key", "ada", "--until", time.Now().Add(48*time.Hour).Format(time.RFC3339))
-	require.Len(t, found.Omitted, 1)
-	assert.Equal(t, "since", found.Omitted[0].Parameter)
-	assert.False(t, found.Complete)
 
 	require.Contains(t, s.Leat("log", "--from", "1"), "of eve")
 	s.Exits(0, "", "erase", "--key", "eve", "--yes")

@@ -49,22 +49,32 @@ type printer struct {
 	machineReadable bool // the output is for programs: CSV, JSON, or a field of it
 	field           *fieldSelection
 	csv             *csvExport
+	completeness    *completeness
 }
 
 func (c *cli) printer(cmd *cobra.Command) printer {
 	if c.field != nil {
-		return printer{out: rawUnlessTerminal(cmd.OutOrStdout()), errOut: cmd.ErrOrStderr(), machineReadable: true, field: c.field}
+		return printer{out: rawUnlessTerminal(cmd.OutOrStdout()), errOut: cmd.ErrOrStderr(), machineReadable: true, field: c.field, completeness: &c.completeness}
 	}
-	return printer{out: cmd.OutOrStdout(), errOut: cmd.ErrOrStderr(), machineReadable: c.output != tableOutput, csv: c.csv}
+	return printer{out: cmd.OutOrStdout(), errOut: cmd.ErrOrStderr(), machineReadable: c.output != tableOutput, csv: c.csv, completeness: &c.completeness}
 }
 
 // show writes a value: as JSON in the form of the HTTP API, as one field of that, as CSV, or as a table.
 func (p printer) show(value any, people func(t *table)) error {
+	p.noteCuts(value)
+	err := p.showPage(value, people)
+	if err == nil && p.machineReadable {
+		p.reportNextPage(value)
+	}
+	return err
+}
+
+// showPage is show without regard to the pages after the value.
+func (p printer) showPage(value any, people func(t *table)) error {
 	var text bytes.Buffer
 	var t table
 	switch {
 	case p.csv != nil:
-		p.reportNextPage(value)
 		return p.writeRows(value)
 	case p.field != nil:
 		lines, err := p.field.append(nil, value)
@@ -92,7 +102,6 @@ func (p printer) show(value any, people func(t *table)) error {
 		p.reportEmpty(t.emptyNoun)
 	}
 	if p.machineReadable {
-		p.reportNextPage(value)
 		p.reportIncomplete(cutsOf(value)...)
 	}
 	p.reportIncomplete(omissionsOf(value)...)

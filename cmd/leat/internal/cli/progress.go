@@ -73,11 +73,20 @@ func barOptions(what string) []progressbar.Option {
 
 // showProgressBar shows a progress bar on a terminal. Call hide before writing other output.
 func showProgressBar(what string) (show func(done, total int64), hide func()) {
+	showAt, hide := showTimedProgressBar(what)
+	return func(done, total int64) { showAt(done, total, nil) }, hide
+}
+
+// showTimedProgressBar is showProgressBar for work that goes through the log. It names the last time that it was told of.
+func showTimedProgressBar(what string) (show func(done, total int64, reached *time.Time), hide func()) {
 	if !term.IsTerminal(int(os.Stderr.Fd())) {
-		return func(_, _ int64) {}, func() {}
+		return func(_, _ int64, _ *time.Time) {}, func() {}
 	}
 	bar := progressbar.NewOptions64(1, append(barOptions(what), progressbar.OptionSetPredictTime(true))...)
-	return func(done, total int64) {
+	return func(done, total int64, reached *time.Time) {
+		if reached != nil {
+			bar.Describe(what + ", now at " + reached.Local().Format("2006-01-02 15:04"))
+		}
 		bar.ChangeMax64(total + 1) // +1 keeps the bar from completing early
 		_ = bar.Set64(done)        // if the terminal fails, nothing can be shown
 	}, func() { _ = bar.Clear() }

@@ -44,7 +44,7 @@ func Run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 		c.completeFlags(cmd)
 	}
 	ran, err := cmd.ExecuteContextC(ctx)
-	if err == nil {
+	if err = c.completeness.verdict(ran, err); err == nil {
 		return exitOK
 	}
 	if ctx.Err() != nil && isOnlyContextError(ctx, err) {

@@ -156,18 +156,21 @@ func printStream(c *call, config client.SubscribeConfig, count int) error {
 // warnIfTrimmed warns if retention has removed messages that a start at earliest or at a time asks for.
 func (c *call) warnIfTrimmed(stream, from string) {
 	at, err := literal.Time(from, time.UTC) // earliest stays the zero time
-	if err != nil && literal.Keyword(from, "earliest") != "earliest" {
+	if err != nil && !isEarliest(from) {
 		return
 	}
 	channel, _ := c.broker.Channel(c.ctx(), stream) // a warning must not fail the command
 	if s := channel.Stream; s != nil && s.First > 0 && (at.IsZero() || s.TrimmedUntil != nil && !at.After(*s.TrimmedUntil)) {
 		note := fmt.Sprintf("retention has removed the messages before offset %d", s.First)
 		c.warn(stream, note)
+		c.completeness.add(cutByRetention)
 		if c.csv != nil {
 			c.csv.Lacks(note)
 		}
 	}
 }
+
+func isEarliest(from string) bool { return literal.Keyword(from, "earliest") == "earliest" }
 
 // followExitError decides which error a command reports when it stops following a stream or queue. Cancellation before
 // the command is complete is an error.

@@ -42,8 +42,12 @@ func TestAStartInTheTrimmedPartWarns(t *testing.T) {
 			"tail sales --count 1 --field offset", "peek sales --field messages.offset",
 			"point create sales new --field next", "point reset sales totals --field next",
 		} {
-			got := p.Exits(exitOK, "", append(strings.Fields(command), "--from", from)...)
-			require.Equal(t, clitest.Result{Out: "2\n", Errs: want}, got, "%s --from %s", command, from)
+			expected := clitest.Result{Out: "2\n", Errs: want}
+			if strings.HasPrefix(command, "peek") && from != "earliest" && want != "" { // a list that lacks a part of its period
+				expected.Code = exitRefused
+				expected.Errs += "leat: the answer is incomplete\n"
+			}
+			require.Equal(t, expected, p.Exits(expected.Code, "", append(strings.Fields(command), "--from", from)...), "%s --from %s", command, from)
 		}
 		p.Leat("point", "delete", "sales", "new")
 	}

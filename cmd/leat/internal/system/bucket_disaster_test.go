@@ -88,7 +88,7 @@ func bucketDisaster(t *testing.T, p prefix) {
 	publish("waiting")
 	catchUp()
 	dropExpired(t, pool)
-	require.NotContains(t, broker.Leat("log"), "erased-old")
+	require.NotContains(t, broker.Exits(exitRefused, "", "log").Out, "erased-old") // only the database
 
 	for _, round := range []string{"succeeds", "fails", "killed"} {
 		catchUp()

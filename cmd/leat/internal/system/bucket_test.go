@@ -391,7 +391,7 @@ func continuousArchive(t *testing.T, p prefix) {
 	p.heal()
 	await("the recovery", complete)
 	dropExpired(t, pool)
-	require.NotContains(t, broker.Leat("log"), "Bob")
+	require.NotContains(t, broker.Exits(exitRefused, "", "log").Out, "Bob") // only the database
 
 	// Erasure also finds messages that retention has dropped from the log and that remain only in the archive.
 	require.Contains(t, broker.Leat("erase", "--key", "c1", "--reason", "asked", "--yes"), "The broker now erases the messages in "+p.url)
