@@ -76,3 +76,23 @@ test('the log and the history of a message give the whole time in a tooltip', as
   await page.goto(`/messages/${id}`)
   await expect(page.locator('.life time')).toHaveAttribute('title', publishedAt)
 })
+
+test('a filter searches on by itself, and says how far back it is', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/log.rare', {})
+  await broker.publish('log.rare', { payload: 1, routingKey: 'log.old' }, { payload: 2, routingKey: 'log.old' })
+  await broker.publish('log.rare', { payload: 3, routingKey: 'log.old' })
+  // Each page has one event, as if the others were far back in the history, and the last one takes a while.
+  const last = Promise.withResolvers<void>()
+  let pages = 0
+  await page.route('**/v1/events?*routingKey*', async (route) => {
+    if (++pages === 3) {
+      await last.promise
+    }
+    await route.continue({ url: route.request().url().replace('limit=100', 'limit=1') })
+  })
+  await page.goto('/log?routingKey=log.old')
+  await expect(page.getByText(/Searching older events, back to \d/)).toBeVisible()
+  last.resolve()
+  await expect(page.getByRole('table').getByRole('row')).toHaveCount(4)
+  await expect(page.getByText('Searching older events')).toBeHidden()
+})

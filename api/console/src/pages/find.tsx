@@ -33,8 +33,8 @@ export default function Find() {
         <Results key={`${times} ${query}`} of={request} />
       ) : (
         <p class="empty">
-          Without a time, the search goes back a day. It can go on from there. A search by the exact routing key or dedup ID
-          covers the whole log. To list a channel's messages, name it under "Exact fields and time", and show all.
+          Without a time, the search covers all history. It is fastest with the exact routing key. To list a channel's messages,
+          name it under "Exact fields and time", and show all.
         </p>
       )}
     </Page>
@@ -118,7 +118,7 @@ function Results({ of: request }: { of: Request }) {
         <p role="status" class="quiet">
           {many(messages.length, 'message')}
           {found.complete && since && `, from ${since} to ${request.until ? moment(request.until) : 'now'}`}
-          {running && ' so far '}
+          {running && (found.reached ? ` so far, back to ${moment(found.reached)} ` : ' so far ')}
           {running && <progress value={found.to - found.searched} max={found.to - found.from + 1} aria-label="Searched" />}
           {!running && !found.complete && ', and the search has not ended'}
         </p>
@@ -179,7 +179,7 @@ function Older({ of, part, onSearch }: { of: Schemas['Found']; part: Request; on
   }
   // A search goes on past the retention, which keeps the messages that are still in use.
   if (!since || Date.parse(since) <= 0) {
-    return of.omitted?.some(({ reason }) => reason === 'retention') ? null : <p class="quiet">The whole log is searched.</p>
+    return of.omitted?.some(({ reason }) => reason !== 'rights') ? null : <p class="quiet">The whole log is searched.</p>
   }
   const month = new Date(Date.parse(since) - 30 * day).toISOString()
   const before = (since: string) => onSearch({ ...part, since, until: of.since, to: undefined, beforeId: undefined })

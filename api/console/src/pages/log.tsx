@@ -28,35 +28,59 @@ interface Shown {
   older?: Record<string, string>
   /** What is left out before the oldest event, if there is no link to older ones. */
   omitted?: Schemas['Omission'][]
+  /** The time that a long search has gone back to. */
+  reached?: string
 }
 
-/** Fetches the newest events, or those since the last poll. There may be too many to show all. */
-async function look(query: Record<string, string>, signal: AbortSignal, before?: Shown): Promise<Shown> {
-  const events: Event[] = []
-  const from = before && before.settled + 1
-  const end = Date.now() + 3000
+type Query = Record<string, string>
+
+const newestFirst = { order: 'desc', follow: true, payload: false }
+
+/** Whether the search has yet to fill the page or to reach the beginning of the history. */
+const goesOn = (shown?: Shown) => shown?.older?.cursor !== undefined && shown.events.length < most
+
+/** Fetches pages for a second, or until one has events. Each request scans only part of the log, and may find nothing. */
+async function scan(query: Query, signal: AbortSignal, start: { cursor?: string; from?: number }) {
+  const end = Date.now() + 1000
   let settled = 0
-  let omitted = before?.omitted
-  let { cursor } = query
-  // Keep fetching pages, because each request scans only part of the log and may find few matches.
-  do {
-    const input = { query: { ...query, cursor, from, order: 'desc', follow: true, payload: false, limit: most } }
+  for (let { cursor } = start; ;) {
+    const input = { query: { ...query, ...start, cursor, ...newestFirst, limit: most } }
     const page = await call('get', '/v1/events', input, { signal })
-    events.push(...page.events)
     settled ||= page.settledPosition ?? 0
-    omitted ??= page.omitted
     cursor = page.nextCursor
-  } while (cursor && events.length < most && Date.now() < end)
+    if (!cursor || page.events.length > 0 || Date.now() > end) {
+      return { ...page, settled }
+    }
+  }
+}
+
+/** The time of the next event after a cursor, whatever its kind. */
+async function timeAt({ channel }: Query, signal: AbortSignal, cursor: string) {
+  const page = await call('get', '/v1/events', { query: { channel, cursor, ...newestFirst, limit: 1 } }, { signal })
+  return page.events[0]?.at
+}
+
+/** Fetches the newest events, the next ones of a search that goes on, or those since the last poll. */
+async function look(query: Query, signal: AbortSignal, before?: Shown): Promise<Shown> {
+  const resumed = goesOn(before) ? before : undefined
+  const polled = resumed ? undefined : before
+  const start = polled ? { from: polled.settled + 1 } : { cursor: resumed?.older?.cursor ?? query.cursor }
+  const { nextCursor: cursor, ...page } = await scan(query, signal, start)
+  const events = [...(resumed?.events ?? []), ...page.events]
   let older: Shown['older'] = cursor ? { cursor } : undefined
-  if (before && !cursor) {
-    events.push(...before.events)
-    older = before.older
+  let { omitted } = page
+  if (polled && !cursor) {
+    events.push(...polled.events)
+    older = polled.older
+    omitted = polled.omitted
   }
   const last = events[most - 1]
   if (last && events.length > most) {
     older = { to: `${last.position - 1}` }
   }
-  return { events: events.slice(0, most), settled, older, omitted: older ? undefined : omitted }
+  const shown = { events: events.slice(0, most), settled: resumed?.settled ?? page.settled, older }
+  const reached = resumed && cursor && goesOn(shown) ? await timeAt(query, signal, cursor) : undefined
+  return { ...shown, omitted: older ? undefined : omitted, reached }
 }
 
 /** The log, newest events first. It follows new events, unless the URL sets an end. */
@@ -67,8 +91,11 @@ export default function Log() {
   const queryKey = ['log', query]
   const log = useQuery<Shown, Refusal>({
     queryKey,
-    queryFn: ({ signal }) => look(query, signal, live ? queries.getQueryData(queryKey) : undefined),
-    refetchInterval: live && 5000,
+    queryFn: ({ signal }) => {
+      const before = queries.getQueryData<Shown>(queryKey)
+      return look(query, signal, live || goesOn(before) ? before : undefined)
+    },
+    refetchInterval: ({ state }) => (goesOn(state.data) && !state.error ? 10 : live && 5000),
     staleTime: live ? 0 : Number.POSITIVE_INFINITY,
   })
   const at = (part: object) => address('/log', { query: { ...query, cursor: undefined, to: undefined, ...part } })
@@ -120,7 +147,7 @@ export default function Log() {
       </Filters>
       {log.error?.status === 403 && !query.channel && <p>Choose a channel that you may read.</p>}
       <Response of={log}>
-        {({ events, older, omitted }) => (
+        {({ events, older, omitted, reached }) => (
           <>
             <Table
               label="Events"
@@ -151,7 +178,13 @@ export default function Log() {
                 </tr>
               ))}
             </Table>
-            {older && <Link href={at(older)}>Older events</Link>}
+            {goesOn(log.data) && !log.error ? (
+              <p role="status" class="quiet">
+                Searching older events{reached && `, back to ${moment(reached)}`}…
+              </p>
+            ) : (
+              older && <Link href={at(older)}>Older events</Link>
+            )}
           </>
         )}
       </Response>
