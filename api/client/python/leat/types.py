@@ -996,7 +996,7 @@ FindRequest = TypedDict(
         # paths in a JSON payload, with the texts of their values: {"order.id":"4711"} finds {"order":{"id":4711}}. An element of an array has the path of the array
         "payload": "NotRequired[dict[str, str]]",
         "routingKey": "NotRequired[str]",
-        # only messages that came to their channel at this time or later; default: a day before until, or before now, unless there is a from, a routingKey or a dedupId
+        # only messages that came to their channel at this time or later; without since and from, the search covers all history, including the broker's archive
         "since": "NotRequired[str]",
         # words, in any case and order. Each must be in the id of the message, or in its channel, routingKey, dedupId, headers or payload. 4711 finds order-4711, and not 47110
         "text": "NotRequired[str]",
@@ -1147,9 +1147,9 @@ Found = TypedDict(
     {
         # present if the limit was reached within a batch of copies. To search on, send it along with to = searched - 1
         "beforeId": "NotRequired[int]",
-        # true: the whole range is searched; false: the search has reached its limit, still runs, or has left out the older archive although a search by key covers all history
+        # true: the whole range is searched; false: the search has reached its limit, still runs, or could not read the archive
         "complete": "bool",
-        # first position of the log to search
+        # first position of the log to search; 0 if the request has no start, and the search has not reached the archive
         "from": "int",
         # the newest first, with excerpts instead of payloads unless the request says full
         "messages": "list[StoredMessage]",
@@ -1157,6 +1157,8 @@ Found = TypedDict(
         "missing": "NotRequired[list[list[int] | None]]",
         # what the response leaves out, apart from further pages
         "omitted": "NotRequired[list[Omission]]",
+        # only in the lines of a search that still runs: roughly the time that it has gone back to
+        "reached": "NotRequired[str]",
         # the log is searched from the position to down to this one
         "searched": "int",
         # beginning of the search, if it is a time
@@ -1654,7 +1656,7 @@ class Omission(TypedDict):
     parameter: NotRequired[str]
     """the parameter with which another request gets the rest, such as since; absent if there is none"""
     reason: str
-    """retention, period (the default one), limit, gap, rights or unsupported; later releases may add others"""
+    """retention, period (the default one), archive (it cannot be read), limit, gap, rights or unsupported; later releases may add others"""
 
 
 class Overview(TypedDict):
