@@ -46,9 +46,11 @@ type Erasure struct {
 	Purged    int64           `json:"purged" doc:"messages that were removed from queues, copies included"`
 	Next      domain.Position `json:"next" doc:"messages before this position of the log are done"`
 	End       domain.Position `json:"end" doc:"last position of the log when the request came; later messages stay"`
-	Finished  bool            `json:"finished" doc:"false: the request still runs"`
+	Finished  bool            `json:"finished" doc:"false: the request still runs; true says nothing of pendingArchives"`
 	Remains   *Remains        `json:"remains,omitempty" doc:"what the erasure could not reach, or a dry run could not count; absent until it has finished"`
 	Effects   *ErasureEffects `json:"effects,omitempty" doc:"of a dry run, or with withEffects: the messages that the selected ones have caused; absent until it has finished, and if there are none"`
+
+	PendingArchives []PendingArchive `json:"pendingArchives,omitempty" nullable:"false" doc:"nightly archives with events that the log has dropped: the erasure is unfinished until the next leat archive of each, and their messages are not counted"`
 }
 
 // ErasureEffects are the messages caused, directly or indirectly, by those selected for erasure. Already erased ones
@@ -73,6 +75,6 @@ type Remains struct {
 // Remnant is a place that may still have erased data.
 type Remnant struct {
 	Kind   string `json:"kind" enum:"seal,schedule,declaration,mirror,relay,statistics,archive,backup"`
-	Name   string `json:"name,omitempty" doc:"of the schedule, declaration, mirror, relay or continuous archive; of a seal: the field that it keeps"`
+	Name   string `json:"name,omitempty" doc:"of the schedule, declaration, mirror, relay, or continuous or nightly archive; of a seal: the field that it keeps"`
 	Detail string `json:"detail" doc:"what is there, and what to do about it"`
 }

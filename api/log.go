@@ -107,7 +107,7 @@ type LogPartition struct {
 // LogPin is a reason, such as messages still in a queue, why retention must keep log events at or after a given
 // position.
 type LogPin struct {
-	What     string          `json:"what" doc:"what needs the partition: messages (of a queue, dead letters included), unplaced (messages that are not in their queues yet), stream (messages that it keeps), dedup, republish (of the source channel), checkpoint, projection or mirror (of the log; the name is in channel); or the state of the partition: open, young, unsealed, unarchived"`
+	What     string          `json:"what" doc:"what needs the partition: messages (of a queue, dead letters included), unplaced (messages that are not in their queues yet), stream (messages that it keeps), dedup, republish (of the source channel), checkpoint, projection or mirror (of the log; the name is in channel), archive (a nightly one; its location is in channel); or the state of the partition: open, young, unsealed, unarchived"`
 	Channel  string          `json:"channel,omitempty"`
 	Position domain.Position `json:"position" doc:"first position that is needed"`
 }

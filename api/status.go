@@ -41,6 +41,8 @@ type Status struct {
 	Sessions        []Sessions      `json:"sessions" nullable:"false" doc:"sessions of the database, by application name"`
 
 	PausedSchedules []string `json:"pausedSchedules,omitempty" nullable:"false" doc:"the names of all paused schedules"`
+
+	NightlyArchives []NightlyArchive `json:"nightlyArchives,omitzero" required:"false" nullable:"false" doc:"archives that leat archive has written more than once, for which retention and erasures wait; absent if the broker is older than 1.15.0"`
 }
 
 // Restored says when a broker detected that the database was restored or replaced.

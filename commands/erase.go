@@ -63,8 +63,11 @@ type Erasure struct {
 	Purged    int64           // messages that were removed from queues, copies included
 	Next      domain.Position // messages before this position are done
 	End       domain.Position // the erasure ends here: later messages stay
-	Remains   *Remains        // nil until the erasure has finished, and in a dry run
+	Remains   *Remains        // nil until the erasure has finished; a dry run has only the archives that it could not count
 	Effects   *ErasureEffects // only for a dry run or WithEffects; nil until the erasure has finished, or if there are none
+
+	// PendingArchives are the nightly archives that the erasure has yet to reach, or whose messages a dry run has not counted.
+	PendingArchives []PendingArchive
 }
 
 // Finished reports whether everything up to the end is done.
@@ -156,6 +159,7 @@ type eraseJob struct {
 	countedInDryRun   map[domain.MessageID]bool // messages that a dry run has already counted
 	snapshots         []domain.MessageID        // the counted messages that are snapshots of others; may repeat
 	archiveRequestID  int64                     // the id in leat.archive_erasures; 0: there is none
+	nightlyRequestIDs []int64                   // the ids in leat.nightly_erasures
 	causedMessages    causedMessageSet
 	archived          archivedMessages
 	residues          []erasure.Residue // with channel IDs in place of names
@@ -227,6 +231,9 @@ func (j *eraseJob) findAndEraseNext(ctx context.Context, after domain.Position) 
 		}
 	}
 	if last {
+		if err := j.leaveToNightlyArchives(ctx); err != nil {
+			return after, err
+		}
 		j.result.Snapshots = int64(len(union(j.snapshots, nil)))
 		if j.result.Effects, err = j.listEffects(ctx); err != nil {
 			return after, err
@@ -260,6 +267,9 @@ func (j *eraseJob) eraseFound(ctx context.Context, last bool) error {
 		return nil
 	}
 	if err := j.enqueueArchiveErasure(ctx, s.remainingMessageIDs); err != nil {
+		return err
+	}
+	if err := j.enqueueNightlyErasures(ctx, s.remainingMessageIDs, eraseLockRetryTimeout); err != nil {
 		return err
 	}
 	for more := true; more; {

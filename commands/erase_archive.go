@@ -122,12 +122,17 @@ func (j *eraseJob) enqueueArchiveErasure(ctx context.Context, batch []domain.Mes
 	if j.LogOnly || j.From > j.result.End {
 		return nil
 	}
+	args := []any{j.archiveSelection(), j.result.End, j.Actor, j.selection.Conceal(j.Reason), eraseLockRetryTimeout, j.archiveRequestID, batch}
+	return stmt.QueryRow(ctx, j.env.Pool, enqueueArchiveErasureSQL, args, &j.archiveRequestID)
+}
+
+// archiveSelection returns the request as the JSON of an archive.Selection.
+func (j *eraseJob) archiveSelection() string {
 	selection := map[string]any{"MessageIDs": j.IDs, "Channel": j.Channel, "RoutingKey": j.RoutingKey, "WithEffects": j.WithEffects}
 	if len(j.Headers) > 0 {
 		selection["Headers"] = j.Headers
 	}
-	args := []any{jsonOf(selection), j.result.End, j.Actor, j.selection.Conceal(j.Reason), eraseLockRetryTimeout, j.archiveRequestID, batch}
-	return stmt.QueryRow(ctx, j.env.Pool, enqueueArchiveErasureSQL, args, &j.archiveRequestID)
+	return jsonOf(selection)
 }
 
 // startArchiveErasureSQL makes the queued erasure $1 due now, so that the archiver can start it. It does the same for
@@ -154,5 +159,5 @@ func (j *eraseJob) startArchiveErasure(ctx context.Context, places []Remnant) ([
 	}
 	places = slices.DeleteFunc(places, func(r Remnant) bool { return r.Kind == "archive" })
 	return append(places, Remnant{"archive", location, fmt.Sprintf("The broker now erases the messages in %s, also those that the log has dropped. "+
-		"leat status shows when it is done. Any other archive needs leat erase --archive.", location)}), nil
+		"leat status shows when it is done. A single export needs leat erase --archive.", location)}), nil
 }

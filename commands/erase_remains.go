@@ -105,7 +105,7 @@ from leat.relays r
 join leat.channels c on c.id = r.channel_id -- a relay publishes by name, so also to a later channel of that name
 where not r.remove and ($1 is null or c.name in (select erased.name from leat.channels erased where erased.id = any ($1)))
 union
-select 'archive', '', 'The log has an archive. The next leat archive erases the messages there; leat erase --archive also finds those that the log has dropped.'
+select 'archive', '', 'The log has an archive. The next leat archive erases the messages there. A single export needs leat erase --archive, which also finds those that the log has dropped.'
 where exists (select from leat_core.log_notes('log.archived', 0, 1))
 union
 select 'statistics', 'failures',

@@ -33,8 +33,12 @@ type Retention struct {
 	// Sealed keeps partitions until the hash chain covers all their events. It is implied once the log has a log.sealed
 	// event.
 	Sealed bool
-	// Archived keeps partitions until they are archived. It is implied while brokers archive continuously. Then only
-	// their archive counts, and they must also have verified a partition's files.
+	// SealsExpired seals the log if an expired partition waits for that. Without it, a log that nothing seals periodically
+	// would be kept for ever after a single seal, such as that of an export.
+	SealsExpired bool
+	// Archived keeps partitions until they are in some archive. It is implied while brokers archive continuously. Then only
+	// their archive counts, and they must also have verified a partition's files. Retention waits for each NightlyArchive
+	// in any case.
 	Archived bool
 	// StatsAge is the time for which the hourly statistics of dropped events are kept at least. 0 keeps them for ever.
 	StatsAge time.Duration
@@ -92,12 +96,17 @@ cross join archived a
 left join sealed s on true
 order by p.low`
 
+// A nightly archive that ends before the log begins cannot be continued, so keeping events would not help it.
 const logPinsSQL = `-- eventstore.logPins
 select p.what,
        coalesce(p.channel, ''),
        p.pin
 from leat_core.log_pins($1) p
-order by p.pin`
+union all
+select 'archive', a.location, a.archived_to + 1
+from leat.nightly_archives a
+where not exists (select from leat.log_begin b where b.first_position > a.archived_to + 1)
+order by pin`
 
 // State returns the log's partitions, and what keeps this Retention from dropping each of them.
 func (r *Retention) State(ctx context.Context) (domain.LogState, error) {
@@ -270,6 +279,14 @@ func (r *Retention) compactOnce(ctx context.Context, check bool) (domain.Positio
 		return 0, FromPg(err)
 	}
 	state, err := r.Store.logState(ctx, r, next, false)
+	if p := state.oldestComplete(); err == nil && r.SealsExpired && expired && p != nil && p.Settled && pinnedBy(p, "unsealed") {
+		if err = r.Store.SealAll(ctx, 0); err == nil {
+			state, err = r.Store.logState(ctx, r, next, false)
+		}
+	}
+	if err == nil {
+		err = r.noteHoldingArchives(ctx, &state)
+	}
 	if err == nil && state.hasHashChain && !slices.ContainsFunc(state.Partitions, func(p domain.LogPartition) bool { return p.Digest != nil }) {
 		next.maxDigestLookups = math.MaxInt32 // search all partitions: after a restore, hash chain seals may not align with them
 		state, err = r.Store.logState(ctx, r, next, false)
@@ -305,6 +322,14 @@ func (r *Retention) compactOnce(ctx context.Context, check bool) (domain.Positio
 		return 0, err
 	}
 	return r.compactThrough(ctx, &state, &state.Partitions[n-1])
+}
+
+// oldestComplete returns the first partition that is not compacted, or nil.
+func (s *logState) oldestComplete() *domain.LogPartition {
+	if i := slices.IndexFunc(s.Partitions, func(p domain.LogPartition) bool { return p.High > s.Begin }); i >= 0 {
+		return &s.Partitions[i]
+	}
+	return nil
 }
 
 // advancesLogBegin reports whether compacting the first n partitions advances the beginning of the log.
@@ -417,7 +442,7 @@ func (r *Retention) awaitLongReaders(ctx context.Context, tables []string) error
 func (r *Retention) compactThrough(ctx context.Context, state *logState, last *domain.LogPartition) (domain.Position, error) {
 	c := compaction{state: state, nextDrop: logDroppedData{From: state.Partitions[0].Low, To: max(last.High, state.Begin) - 1}}
 	c.nextDrop.Retention = r.Age.String()
-	c.nextDrop.Archived = r.Archived || state.archivedTo != nil
+	c.nextDrop.Archived = r.Archived || state.archivedTo != nil || slices.ContainsFunc(state.pins, func(pin domain.LogPin) bool { return pin.What == "archive" })
 	if last.High > state.Begin && last.Digest != nil {
 		digest, err := domain.ParseDigest(*last.Digest)
 		if err != nil {

@@ -40,6 +40,7 @@ type Status struct {
 	Synchronous     bool       // commits wait for a synchronous standby
 	StandbyLostAt   *time.Time // when commits stopped waiting for one; nil if they wait, or never have
 	PausedSchedules []string
+	NightlyArchives []eventstore.NightlyArchive
 }
 
 // Restored says when the broker last noticed that the database was restored.
@@ -195,6 +196,9 @@ func (q *Queries) Status(ctx context.Context) (Status, error) {
 		return s, stmt.Wrap(err, "count sessions")
 	}
 	if s.Archive, err = q.Archive(ctx); err != nil {
+		return s, err
+	}
+	if s.NightlyArchives, err = q.store.NightlyArchives(ctx); err != nil {
 		return s, err
 	}
 	if s.Backfills, err = q.unfinishedBackfills(ctx); err != nil {

@@ -146,6 +146,9 @@ GET /v1/log/segments: operator
 GET /v1/log/checkpoint: operator auditor configure publish consume cancel recover read
 POST /v1/log/archived: operator
 POST /v1/log/archive/takeover: operator
+PUT /v1/log/archives/{archive}: operator
+DELETE /v1/log/archives/{archive}: operator
+POST /v1/log/archives/{archive}/erasures: operator
 POST /v1/log/verify: operator auditor
 GET /v1/stats: operator auditor
 GET /v1/consumers: operator auditor
@@ -202,7 +205,7 @@ func TestRolesAndRoutes_Long(t *testing.T) {
 	needs := httpapi.Needs()
 	listed := strings.Split(strings.TrimSpace(allowed), "\n")
 	require.Len(t, needs, len(listed), "the table has all routes")
-	path := strings.NewReplacer("{name}", "mine", "{id}", "999999999", "{user}", "none", "{token}", "none", "{point}", "p", "{routingKey}", "k")
+	path := strings.NewReplacer("{name}", "mine", "{id}", "999999999", "{user}", "none", "{token}", "none", "{point}", "p", "{archive}", "none", "{routingKey}", "k")
 	for _, line := range listed {
 		route, names, found := strings.Cut(line, ":")
 		require.True(t, found, line)

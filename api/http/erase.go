@@ -18,10 +18,10 @@ var eraseDoc = operation{
 		"A message that waits in a queue is removed from it. " +
 		"The log keeps the events of the messages. A message.erased event names the user that erased them. Seals and " +
 		"proofs stay valid. In place of their payloads, the messages have the header leat-erased. Its value is the position of that event.\n\n" +
-		"If the request ends early, what it has erased stays erased. Repeat it for the rest. A broker with --archive then erases the messages there, also those that the log has dropped, and includes them in its result. Other archives are erased by leat archive.",
+		"If the request ends early, what it has erased stays erased. Repeat it for the rest. A broker with --archive then erases the messages there, also those that the log has dropped, and includes them in its result. Other archives are erased by their next leat archive. If the result has pendingArchives, the erasure is unfinished until then.",
 	bodies: jsonBody[api.EraseRequest](),
 	responses: []responseSpec{
-		jsonResponse[api.Erasure](http.StatusOK, "The messages are erased."),
+		jsonResponse[api.Erasure](http.StatusOK, "The messages are erased in the log."),
 		{http.StatusOK, "If Accept asks for NDJSON: a line with the progress after each step. The last line is the response.", nil, ndjsonType},
 	},
 }
@@ -67,7 +67,8 @@ func (s *server) erase(c *call) error {
 		if unread != "" && req.DryRun {
 			detail := "The erasure also reaches the messages that only " + unread + " has, which this broker has not counted. " +
 				"leat erase --dry-run --archive counts them."
-			result.Remains = &commands.Remains{Places: []commands.Remnant{{Kind: "archive", Name: unread, Detail: detail}}}
+			result.Remains = cmp.Or(result.Remains, &commands.Remains{})
+			result.Remains.Places = append(result.Remains.Places, commands.Remnant{Kind: "archive", Name: unread, Detail: detail})
 		}
 		if plan.OldVersions != "" && (result.Remains != nil || req.DryRun) {
 			result.Remains = cmp.Or(result.Remains, &commands.Remains{})
@@ -122,6 +123,9 @@ func erasureOf(e commands.Erasure) api.Erasure {
 		for _, place := range e.Remains.Places {
 			wire.Remains.Places = append(wire.Remains.Places, api.Remnant(place))
 		}
+	}
+	for _, a := range e.PendingArchives {
+		wire.PendingArchives = append(wire.PendingArchives, api.PendingArchive(a))
 	}
 	if e.Effects != nil {
 		wire.Effects = &api.ErasureEffects{Count: e.Effects.Count, Messages: []api.ErasureEffect{}, Complete: e.Effects.Complete}

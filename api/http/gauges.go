@@ -154,6 +154,11 @@ var archiveGauges = []gauge[queries.Archive]{
 	{"archive_damaged_files", "Files of the archive that are missing or damaged, and have not been repaired.", func(a *queries.Archive) float64 { return float64(a.DamagedFiles) }},
 }
 
+var nightlyArchiveGauges = []gauge[eventstore.NightlyArchive]{
+	{"nightly_archive_holding_seconds", "How long the archive has kept a partition that retention would drop but for nightly archives.", func(a *eventstore.NightlyArchive) float64 { return a.Holding.Seconds() }},
+	{"nightly_archive_pending_erasures", "Erasures that are unfinished until the archive's next run.", func(a *eventstore.NightlyArchive) float64 { return float64(a.Erasures) }},
+}
+
 // databaseStatus is the state of the database, as this broker sees it.
 type databaseStatus struct {
 	queries.Status
@@ -273,12 +278,14 @@ func (s *server) readGauges(ctx context.Context) (metrics []prometheus.Metric, d
 	r := &gaugeSamples{logger: s.Logger}
 	var now time.Time
 	var archives []queries.Archive
+	var nightly []eventstore.NightlyArchive
 	collectGauges(r, databaseGauges, nil, func() ([]databaseStatus, error) {
 		status, err := s.Queries.Status(ctx)
 		if err != nil {
 			return nil, err
 		}
 		now = status.Now
+		nightly = status.NightlyArchives
 		if status.Archive != nil {
 			archives = append(archives, *status.Archive)
 		}
@@ -294,6 +301,8 @@ func (s *server) readGauges(ctx context.Context) (metrics []prometheus.Metric, d
 		return r.metrics, false // skip the other queries, which would fail too
 	}
 	collectGauges(r, archiveGauges, nil, func() ([]queries.Archive, error) { return archives, nil }, func(*queries.Archive) []string { return nil })
+	collectGauges(r, nightlyArchiveGauges, []string{"archive", "location"}, func() ([]eventstore.NightlyArchive, error) { return nightly, nil },
+		func(a *eventstore.NightlyArchive) []string { return []string{a.ID, a.Location} })
 	state, channels := s.collectChannelGauges(ctx, r, now)
 	collectGauges(r, relayGauges, []string{"relay"}, func() ([]queries.Relay, error) { return s.Queries.Relays(ctx) },
 		func(r *queries.Relay) []string { return []string{r.Name} })

@@ -126,6 +126,9 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/log/checkpoint", access.SignedIn, s.getCheckpoint, getCheckpointDoc},
 		{post, "/v1/log/archived", access.Operate, s.recordArchivedRange, noteArchiveDoc},
 		{post, "/v1/log/archive/takeover", access.Operate, s.takeOverArchive, takeOverArchiveDoc},
+		{put, "/v1/log/archives/{archive}", access.Operate, s.reportNightlyArchive, reportNightlyArchiveDoc},
+		{methodDelete, "/v1/log/archives/{archive}", access.Operate, s.forgetNightlyArchive, forgetNightlyArchiveDoc},
+		{post, "/v1/log/archives/{archive}/erasures", access.Operate, s.advanceNightlyErasures, advanceNightlyErasuresDoc},
 		{post, "/v1/log/verify", access.Read, s.untilRevoked(s.verifyLog), verifyLogDoc},
 
 		{get, "/v1/stats", access.Read, s.getStatistics, getStatisticsDoc},

@@ -62,6 +62,10 @@ func (s *server) getStatus(c *call) error {
 			PendingErasures: a.Erasures, LastErasureEnd: a.LastErasureEnd, Failure: a.Failure, NeedsTakeover: a.NeedsTakeover, DamagedFiles: a.DamagedFiles,
 		}
 	}
+	wire.NightlyArchives = make([]api.NightlyArchive, len(status.NightlyArchives))
+	for i, a := range status.NightlyArchives {
+		wire.NightlyArchives[i] = nightlyArchiveOf(a)
+	}
 	if status.Restored != nil {
 		wire.Restored = &api.Restored{Position: status.Restored.Position, At: status.Restored.At.UTC()}
 	}

@@ -78,7 +78,10 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	b.store.PartitionAge = config.Partition
 	b.store.KeyFile = config.SigningKey
 	ready := b.setUpDiskMonitor(config, private)
-	b.retention = &eventstore.Retention{Store: b.store, Age: config.Retention, Sealed: config.Seal > 0, Archived: config.Archived, StatsAge: config.StatsRetention}
+	b.retention = &eventstore.Retention{
+		Store: b.store, Age: config.Retention, Sealed: config.Seal > 0, SealsExpired: config.Seal == 0 && !config.NoSeal,
+		Archived: config.Archived, StatsAge: config.StatsRetention,
+	}
 	id := newBrokerID()
 	b.id = id
 	b.notifier = eventstore.NewNotifier(eventstore.NotifierConfig{URL: config.DirectURL, Broker: id, Logger: logger})

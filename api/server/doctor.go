@@ -83,6 +83,7 @@ func (d doctor) runChecks(ctx context.Context) api.Examination {
 		d.checkRetention(ctx)
 		d.reportIfDatabaseCopy()
 		d.checkArchive()
+		d.checkNightlyArchives()
 		d.checkLogSigning(ctx)
 		d.checkConfigFile(ctx)
 		d.checkStandbyFeedback(ctx)

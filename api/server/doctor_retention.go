@@ -67,3 +67,16 @@ func describeRetentionPins(partitions []domain.LogPartition) (notes []string) {
 	}
 	return notes
 }
+
+// checkNightlyArchives reports the archives for which retention waits, and the erasures that they lack.
+func (d *doctor) checkNightlyArchives() {
+	const name = "nightly archives"
+	firing := d.reportAlerts(name)
+	for _, a := range d.alertState.Status.NightlyArchives {
+		if a.Erasures > 0 {
+			d.notice(name, d.alertState.NextRun(&a), "erasures that are unfinished until the next run on %s: %d", a.Location, a.Erasures)
+		} else if !firing {
+			d.pass(name, "%s has the log up to position %d, and retention keeps the rest", a.Location, a.To)
+		}
+	}
+}

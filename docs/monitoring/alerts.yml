@@ -182,6 +182,13 @@ groups:
         annotations:
           summary: The archive has {{ $value }} missing or damaged files that the broker has not repaired.
 
+      - alert: LeatArchiveHoldsLog
+        expr: max by (archive, location) (leat_nightly_archive_holding_seconds) > 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Retention has waited {{ $value | humanizeDuration }} for the archive {{ $labels.location }}. Run leat archive, or give the archive up with leat archive --forget {{ $labels.archive }}.
+
       - alert: LeatTaskFails
         expr: time() - leat_task_last_success_timestamp_seconds{task!="archive"} > 600
         labels: {severity: warning}

@@ -20,6 +20,9 @@ type Manifest struct {
 	Files   []File             `json:"files"`
 	Erased  domain.Position    `json:"erased"`            // all erasures up to this position have been applied to all files
 	Erasing []domain.MessageID `json:"erasing,omitempty"` // the messages of an unfinished erasure in a closed archive
+	ID      string             `json:"id,omitempty"`      // under which the broker knows a nightly archive
+
+	HoldsRetention bool `json:"holdsRetention,omitempty"` // set by Run: the broker keeps the events that the archive lacks
 }
 
 // File is a range of the log in a file. It has the fields of the manifest's entry, without the internal methods.
@@ -30,46 +33,62 @@ func manifestOf(m *layout.Manifest) Manifest {
 	for i := range files {
 		files[i] = File(m.Files[i])
 	}
-	return Manifest{m.Format, files, m.Erased, m.Erasing}
+	return Manifest{Format: m.Format, Files: files, Erased: m.Erased, Erasing: m.Erasing, ID: m.ID}
 }
 
 // Write seals the log, and archives everything up to the last seal. It also erases the messages that
 // the log has erased, and copies missing files from the log again. The format "" stands for that of the last file. Write returns the manifest and the
 // number of new files. It calls progress after each file.
 func Write(ctx context.Context, from Source, dir string, format Format, progress func(done, end domain.Position)) (m Manifest, added int, err error) {
-	store, err := storage.At(ctx, dir)
-	if err != nil {
+	if err := create(ctx, dir); err != nil {
 		return m, 0, err
 	}
-	if err := store.Create(); err != nil {
-		return m, 0, fmt.Errorf("make the archive: %w", err)
-	}
-	err = (&ownerGuard{source: from}).withLockedArchive(ctx, dir, func(store storage.Store, current *layout.Manifest) error {
-		defer func() { m = manifestOf(current) }()
-		for _, f := range current.Files { // a run may have ended before recording its last file in the log
-			if err := writer.Note(ctx, from, &f); err != nil && !writer.IsDropped(err) {
-				return err
-			}
-		}
-		lost, err := writer.Repair(ctx, current, from, store, current.Suspects)
-		if err != nil {
-			return err
-		}
-		added, err = archiveLogLocked(ctx, current, from, store, format, progress)
-		if before := current.Digest(); layout.IsDamage(err) { // an erasure has met a damaged file
-			_, failure := writer.Repair(ctx, current, from, store, layout.Blamed(err))
-			if failure == nil && current.Digest() == before {
-				return errors.Join(err, writer.CatchUp(ctx, current, from, store, progress))
-			}
-			more := 0
-			if err = failure; err == nil {
-				more, err = archiveLogLocked(ctx, current, from, store, format, progress)
-			}
-			added += more
-		}
-		return errors.Join(err, lost.Err())
+	err = (&ownerGuard{source: from}).withLockedArchive(ctx, dir, func(store storage.Store, current *layout.Manifest) (err error) {
+		added, err = writeLocked(ctx, current, from, store, progress, func() (int, error) { return archiveLogLocked(ctx, current, from, store, format, progress) })
+		m = manifestOf(current)
+		return err
 	})
 	return m, added, err
+}
+
+func create(ctx context.Context, location string) error {
+	dir, err := storage.At(ctx, location)
+	if err != nil {
+		return err
+	}
+	if err := dir.Create(); err != nil {
+		return fmt.Errorf("make the archive: %w", err)
+	}
+	return nil
+}
+
+// writeLocked repairs an archive and calls extend, which returns the number of new files. If that meets a damaged file which
+// can be repaired, it calls extend again. The caller must hold the archive's lock.
+func writeLocked(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, progress func(done, end domain.Position),
+	extend func() (int, error),
+) (added int, err error) {
+	for _, f := range m.Files { // a run may have ended before recording its last file in the log
+		if err := writer.Note(ctx, from, &f); err != nil && !writer.IsDropped(err) {
+			return 0, err
+		}
+	}
+	lost, err := writer.Repair(ctx, m, from, dir, m.Suspects)
+	if err != nil {
+		return 0, err
+	}
+	added, err = extend()
+	if before := m.Digest(); layout.IsDamage(err) { // an erasure has met a damaged file
+		_, failure := writer.Repair(ctx, m, from, dir, layout.Blamed(err))
+		if failure == nil && m.Digest() == before {
+			return added, errors.Join(err, writer.CatchUp(ctx, m, from, dir, progress))
+		}
+		more := 0
+		if err = failure; err == nil {
+			more, err = extend()
+		}
+		added += more
+	}
+	return added, errors.Join(err, lost.Err())
 }
 
 // archiveLogLocked seals the log, archives its new events and applies its erasures to the files. It returns the number of files

@@ -33,6 +33,10 @@
 // also waits until the Follower has read the files of the events that it is about to drop (follower_check.go). A damaged file is
 // copied from the log again, and an unlisted one is deleted only if its events are elsewhere.
 //
+// Run is a run of leat archive. From the second on, it reports its archive to the broker as a nightly one (nightly.go). Retention
+// then waits for it, and leat.nightly_erasures keeps the selections that the next run has to apply. The manifest's ID names the
+// archive, so it may move, while a copy of it begins as a new one (TestNightlyArchives).
+//
 // # Ownership
 //
 // The manifest names the database that may write, so the rule holds under any name of the location. Each writer passes a guard
@@ -108,6 +112,6 @@
 //	logrows, verify      events as rows of the log; checking an archive offline
 //	restore              filling a database, with a gap for each damaged file
 //
-// Then read scan.go, owner.go, reader.go, eraser.go, follower.go and follower_check.go, which put these together. Verify and
+// Then read scan.go, owner.go, reader.go, eraser.go, nightly.go, follower.go and follower_check.go, which put these together. Verify and
 // NewRestore lead straight to internal/verify/verify.go and internal/restore/restore.go.
 package archive

@@ -161,6 +161,9 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 	}
 	found, err := f.reconcileManifest(ctx, dir, before, len(requests) > 0)
 	if err == nil {
+		err = f.adoptNightlyArchive(ctx, dir)
+	}
+	if err == nil {
 		_, err = f.repair(ctx, dir, append(before.damagedFiles, found.Incomplete...))
 	}
 	if err != nil {

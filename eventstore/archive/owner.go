@@ -52,6 +52,7 @@ type ownerGuard struct {
 
 	matchedManifestDigest string // digest of the last manifest that agreed with the log
 	archiveClosed         bool   // the log cannot continue that manifest
+	sparedFile            bool   // the sweep has kept an unlisted file, which erasures do not reach
 }
 
 // checkOwnership returns the archive's owner from now on, or an error unless that is the guard's database. It writes nothing.
@@ -272,6 +273,7 @@ func (g *ownerGuard) withLockedArchive(ctx context.Context, location string, cha
 		return err
 	}
 	m.Suspects = found.Incomplete
+	g.sparedFile = found.Spared != nil
 	return errors.Join(change(dir, &m), found.Spared)
 }
 

@@ -134,8 +134,8 @@ type ChainPage struct {
 
 // LogPin is something that keeps retention from dropping the log from a position on.
 type LogPin struct {
-	What     string // messages, stream, dedup, republish, checkpoint, projection, mirror or unplaced; for partitions also open, young, unsealed or unarchived
-	Channel  string // name of the channel, projection or mirror; "" if there is none
+	What     string // messages, stream, dedup, republish, checkpoint, projection, mirror, archive or unplaced; for partitions also open, young, unsealed or unarchived
+	Channel  string // name of the channel, projection or mirror, or location of the nightly archive; "" if there is none
 	Position Position
 }
 

@@ -187,6 +187,13 @@ var Rules = []Rule{
 		title:   "The archive is damaged", doctorCheck: "archive", find: damagedArchive,
 	},
 	{
+		Name: "LeatArchiveHoldsLog", For: 5 * time.Minute,
+		Expr: exceedsExpr("archive, location", "nightly_archive_holding_seconds", archiveHoldThreshold),
+		Summary: "Retention has waited {{ $value | humanizeDuration }} for the archive {{ $labels.location }}. " +
+			"Run leat archive, or give the archive up with leat archive --forget {{ $labels.archive }}.",
+		title: "Retention waits for an archive", doctorCheck: "nightly archives", find: holdingArchives, threshold: archiveHoldThreshold,
+	},
+	{
 		Name:    "LeatTaskFails", // excludes the archiver, which may run for hours and has its own rules
 		Expr:    fmt.Sprintf(`time() - leat_task_last_success_timestamp_seconds{task!="archive"} > %.0f`, taskOverdueThreshold.Seconds()),
 		Summary: "The maintenance task {{ $labels.task }} of {{ $labels.instance }} has not succeeded for {{ $value | humanizeDuration }}.",

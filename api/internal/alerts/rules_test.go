@@ -63,6 +63,9 @@ func TestConditions(t *testing.T) {
 		return State{Status: queries.Status{Horizon: holder, SettledHolder: holder}}
 	}
 	archive := func(a queries.Archive) State { return State{Status: queries.Status{Archive: &a}} }
+	holding := func(d time.Duration) State {
+		return State{Status: queries.Status{NightlyArchives: []eventstore.NightlyArchive{{Holding: d}}}}
+	}
 	const minute, over = time.Minute, time.Second
 	for name, c := range map[string]struct {
 		state State
@@ -109,6 +112,8 @@ func TestConditions(t *testing.T) {
 		"the time for one file":   {archive(queries.Archive{Interval: time.Second, Lag: minute / 2}), ""},
 		"a damaged archive":       {archive(queries.Archive{Interval: time.Hour, DamagedFiles: 1}), "LeatArchiveDamaged"},
 		"a failing archive":       {archive(queries.Archive{Interval: time.Hour, Failure: "x"}), "LeatArchiveLag"},
+		"a hold of a day":         {holding(24 * time.Hour), ""},
+		"a longer hold":           {holding(24*time.Hour + over), "LeatArchiveHoldsLog"},
 		"a standby that has left": {State{Status: queries.Status{StandbyLostAt: new(now.Add(-over))}}, "LeatStandbyLost"},
 		"no standby for a week":   {State{Status: queries.Status{StandbyLostAt: new(now.AddDate(0, 0, -8))}}, ""},
 		"space for a week":        {State{Disk: api.Disk{FullAt: new(now.AddDate(0, 0, 7))}}, ""},

@@ -816,11 +816,13 @@ class Erasure(TypedDict):
     end: int
     """last position of the log when the request came; later messages stay"""
     finished: bool
-    """false: the request still runs"""
+    """false: the request still runs; true says nothing of pendingArchives"""
     messages: int
     """published messages whose payloads and headers are gone; for a dry run, messages that would be erased"""
     next: int
     """messages before this position of the log are done"""
+    pendingArchives: NotRequired[list[PendingArchive]]
+    """nightly archives with events that the log has dropped: the erasure is unfinished until the next leat archive of each, and their messages are not counted"""
     purged: int
     """messages that were removed from queues, copies included"""
     remains: NotRequired[Remains]
@@ -841,6 +843,16 @@ class ErasureEffects(TypedDict):
     """with withEffects, they are among the messages of the erasure, or its archived ones"""
     messages: list[ErasureEffect]
     """the first 1000"""
+
+
+class ErasureProgress(TypedDict):
+    done: NotRequired[bool]
+    """true: all files are rewritten, so the broker deletes the selection"""
+    id: int
+    residues: NotRequired[Any]
+    """what these messages may have left elsewhere, for the same reason"""
+    selected: NotRequired[list[int] | None]
+    """messages that the run has found, for the next run if this one is interrupted"""
 
 
 class ErrorFrame(TypedDict):
@@ -1477,7 +1489,7 @@ class LogPin(TypedDict):
     position: int
     """first position that is needed"""
     what: str
-    """what needs the partition: messages (of a queue, dead letters included), unplaced (messages that are not in their queues yet), stream (messages that it keeps), dedup, republish (of the source channel), checkpoint, projection or mirror (of the log; the name is in channel); or the state of the partition: open, young, unsealed, unarchived"""
+    """what needs the partition: messages (of a queue, dead letters included), unplaced (messages that are not in their queues yet), stream (messages that it keeps), dedup, republish (of the source channel), checkpoint, projection or mirror (of the log; the name is in channel), archive (a nightly one; its location is in channel); or the state of the partition: open, young, unsealed, unarchived"""
 
 
 class LogSegments(TypedDict):
@@ -1627,6 +1639,62 @@ class NackRequest(TypedDict):
     stack: NotRequired[str]
     """stack trace and chain of causes; the log keeps 8 KiB of it"""
 
+NightlyArchive = TypedDict(
+    "NightlyArchive",
+    {
+        # its first position
+        "from": "int",
+        # how long it has kept a partition that retention would drop but for nightly archives; 0 if it keeps none
+        "holdingSeconds": "float",
+        # the id in its manifest
+        "id": "str",
+        # a directory on the host of the last run, or s3://bucket/prefix
+        "location": "str",
+        # erasures that are unfinished until the next run
+        "pendingErasures": "int",
+        # when leat archive last ran on it
+        "ranAt": "str",
+        # it has the log up to this position, and retention drops nothing after it
+        "to": "int",
+    },
+)
+
+NightlyArchiveReport = TypedDict(
+    "NightlyArchiveReport",
+    {
+        # its first position
+        "from": "int",
+        "location": "str",
+        # its last position
+        "to": "int",
+    },
+)
+
+
+class NightlyErasure(TypedDict):
+    due: bool
+    """false: the erasure still runs in the log"""
+    dueAt: str
+    """when it finished in the log, or will count as interrupted"""
+    end: int
+    """later messages stay"""
+    id: int
+    reason: NotRequired[str]
+    residues: NotRequired[Any]
+    """what an interrupted run has reported"""
+    selected: NotRequired[list[int] | None]
+    """messages that the log or an interrupted run has found"""
+    selection: Any
+    """what selects the messages"""
+
+
+class NightlyErasures(TypedDict):
+    erasures: list[NightlyErasure]
+
+
+class NightlyErasuresRequest(TypedDict):
+    progress: NotRequired[list[ErasureProgress] | None]
+
 
 class ObservedFlow(TypedDict):
     lastAt: str
@@ -1691,6 +1759,11 @@ class Overview(TypedDict):
     """ready messages of all queues"""
     retrying: int
     """those of the delayed messages that have failed before, and wait for their next attempt"""
+
+
+class PendingArchive(TypedDict):
+    id: str
+    location: str
 
 
 class Permission(TypedDict):
@@ -2516,7 +2589,7 @@ class Remnant(TypedDict):
     """what is there, and what to do about it"""
     kind: Literal["seal", "schedule", "declaration", "mirror", "relay", "statistics", "archive", "backup"]
     name: NotRequired[str]
-    """of the schedule, declaration, mirror, relay or continuous archive; of a seal: the field that it keeps"""
+    """of the schedule, declaration, mirror, relay, or continuous or nightly archive; of a seal: the field that it keeps"""
 
 Republish = TypedDict(
     "Republish",
@@ -3052,6 +3125,8 @@ class Status(TypedDict):
     """which log the database holds"""
     lastPosition: int
     """last position that the log's sequence has given out"""
+    nightlyArchives: NotRequired[list[NightlyArchive]]
+    """archives that leat archive has written more than once, for which retention and erasures wait; absent if the broker is older than 1.15.0"""
     open: bool
     """true: there are no users, so every client that reaches the broker may do everything"""
     openCircuits: int

@@ -24,6 +24,7 @@ const keepers: Record<string, string> = {
   young: 'its age',
   unsealed: 'the next seal',
   unarchived: 'the archive',
+  archive: 'a nightly archive',
 }
 
 /** Proves that nobody has changed the log, and shows what it is made of. */

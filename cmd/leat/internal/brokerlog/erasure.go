@@ -28,6 +28,8 @@ type Erasure struct {
 	eraser        *archive.Eraser
 	plan          *archive.ErasurePlan
 	brokerArchive *api.Archive // set if the broker writes this archive, and so also erases in it
+	nightlyID     string       // set if the broker knows it as a nightly archive
+	selection     archive.Selection
 	closed        bool
 }
 
@@ -46,12 +48,15 @@ func (l Log) PlanErasure(ctx context.Context, request *api.EraseRequest, dir str
 	if !request.DryRun && a.brokerArchive == nil {
 		a.closed, err = eraser.Check(ctx)
 	}
-	selection := archive.Selection{MessageIDs: request.MessageIDs, Channel: request.Channel, RoutingKey: request.RoutingKey, Headers: request.Headers, WithEffects: request.WithEffects}
+	a.selection = archive.Selection{MessageIDs: request.MessageIDs, Channel: request.Channel, RoutingKey: request.RoutingKey, Headers: request.Headers, WithEffects: request.WithEffects}
 	if request.WithoutKey {
-		selection.RoutingKey = new("")
+		a.selection.RoutingKey = new("")
 	}
 	if err == nil {
-		a.plan, err = eraser.Plan(ctx, selection, list)
+		a.nightlyID, err = eraser.NightlyID(ctx, l)
+	}
+	if err == nil {
+		a.plan, err = eraser.Plan(ctx, a.selection, list)
 	}
 	if err != nil {
 		eraser.Close()
@@ -68,12 +73,20 @@ func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api
 	values := erasure.Selection{RoutingKey: request.RoutingKey, Headers: erasure.ParseHeaders(request.Headers)}
 	reason := values.Conceal(request.Reason)
 	result, err = a.eraseInLog(ctx, request, reason)
-	if request.DryRun && a.brokerArchive != nil { // drop the broker's warning that archived messages are not counted: here they are
+	a.omitOwnArchive(&result)
+	isNightly := func(r api.Remnant) bool {
+		return r.Kind == "archive" && slices.ContainsFunc(result.PendingArchives, func(p api.PendingArchive) bool { return p.Location == r.Name })
+	}
+	if request.DryRun && a.brokerArchive != nil && result.Remains != nil { // drop the broker's warning that archived messages are not counted: here they are
+		result.Remains.Places = slices.DeleteFunc(result.Remains.Places, func(r api.Remnant) bool { return !isNightly(r) })
+	}
+	if request.DryRun && result.Remains != nil && len(result.Remains.Places) == 0 {
 		result.Remains = nil
 	}
 	if request.DryRun && a.plan.Damaged != nil {
 		p, _ := api.ProblemOf(a.plan.Damaged)
-		result.Remains = &api.Remains{Places: []api.Remnant{{Kind: "archive", Detail: p.Detail + " Messages there are not counted, and cannot be erased yet."}}}
+		result.Remains = cmp.Or(result.Remains, &api.Remains{})
+		result.Remains.Places = append(result.Remains.Places, api.Remnant{Kind: "archive", Detail: p.Detail + " Messages there are not counted, and cannot be erased yet."})
 	}
 	if versions := (api.Remnant{Kind: "backup", Detail: a.plan.OldVersions}); versions.Detail != "" {
 		if result.Remains = cmp.Or(result.Remains, &api.Remains{}); !slices.Contains(result.Remains.Places, versions) {
@@ -85,7 +98,7 @@ func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api
 	}
 	result.Remains = cmp.Or(result.Remains, &api.Remains{Places: []api.Remnant{}})
 	result.Remains.Places = slices.DeleteFunc(result.Remains.Places, func(r api.Remnant) bool {
-		return r.Kind == "archive" && !a.closed && (a.brokerArchive != nil || r.Name == "") // r.Name is set only for the archive that the broker writes continuously
+		return r.Kind == "archive" && !a.closed && !isNightly(r) && (a.brokerArchive != nil || r.Name == "") // any other name is that of the continuous archive
 	})
 	if a.brokerArchive != nil {
 		return result, a.awaitArchiveErasure(ctx, result.End)
@@ -97,7 +110,20 @@ func (a *Erasure) Run(ctx context.Context, request api.EraseRequest) (result api
 		return result, err
 	}
 	result.Remains.Places = append(result.Remains.Places, a.archiveRemnants(ctx, left)...)
-	return result, nil
+	return result, archive.FinishErasures(ctx, a.log, a.nightlyID, a.selection, result.End)
+}
+
+// omitOwnArchive removes the broker's statement that the erasure has yet to reach this archive, which it does without the broker.
+func (a *Erasure) omitOwnArchive(result *api.Erasure) {
+	i := slices.IndexFunc(result.PendingArchives, func(p api.PendingArchive) bool { return p.ID == a.nightlyID })
+	if i < 0 || result.Remains == nil {
+		return
+	}
+	places := result.Remains.Places
+	if j := slices.IndexFunc(places, func(r api.Remnant) bool { return r.Kind == "archive" && r.Name == result.PendingArchives[i].Location }); j >= 0 {
+		result.Remains.Places = slices.Delete(places, j, j+1)
+	}
+	result.PendingArchives = slices.Delete(result.PendingArchives, i, i+1)
 }
 
 // eraseInLog erases from the log, or in a dry run counts, the messages that the request selects and those found when

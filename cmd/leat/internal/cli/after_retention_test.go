@@ -369,6 +369,7 @@ func TestErasureReturnsToEventsThatItLeftOut_Long(t *testing.T) {
 	archiveWith("ann")
 	a.run("channel delete chat --force")
 	archiveWith()
+	a.run("archive --forget " + a.dir) // so that retention passes the archive's end
 	a.expireAll()
 	a.run("erase --yes --id " + id + " --archive " + a.dir)
 	left := a.Leat("log", "--archive", a.dir, "--kind", "producer.advanced")

@@ -2,12 +2,10 @@ package cli
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
 
 	"github.com/spf13/cobra"
 
@@ -29,9 +27,12 @@ func archiveCommand(c *cli) *cobra.Command {
 			"digests of the files and of the log's chain. The command seals the log first. For each file, the log gets an\n" +
 			"event log.archived. leat log --archive reads the archive. Its files may have both formats:\n\n" +
 			"  ndjson   the lines of leat log, compressed with zstd\n" +
-			"  parquet  a table for DuckDB or Spark, with a column for each field of an event",
+			"  parquet  a table for DuckDB or Spark, with a column for each field of an event\n\n" +
+			"A single run is an export. From the second run on, the archive counts as a nightly one: log retention keeps the\n" +
+			"events that it lacks, and each run finishes the erasures that have yet to reach it.",
 		Example: `  leat archive --to /backup/leat
   leat archive --to s3://backup/leat-tables --format parquet
+  leat archive --forget /backup/leat
   leat log --archive /backup/leat --channel orders --since 2026-01-01T00:00:00Z`,
 	}
 	to := cmd.Flags().String("to", "", "directory of the archive, or s3://bucket/prefix")
@@ -39,7 +40,11 @@ func archiveCommand(c *cli) *cobra.Command {
 	index := cmd.Flags().Bool("index", false, "only add or update the indexes of files that earlier releases have written; needs no broker")
 	repair := cmd.Flags().Bool("repair", false, "read all files, and write the damaged ones again if the log still has their events")
 	takeover := cmd.Flags().Bool("takeover", false, "only declare that the broker's restored database replaces its original, and takes over its mirrors and archives; with --to, take over just that archive")
+	forget := cmd.Flags().String("forget", "", "only give up the nightly archive with this location or ID, so that retention and erasures no longer wait for it")
 	cmd.RunE = c.withBroker(func(c *call) error {
+		if cmd.Flags().Changed("forget") {
+			return c.forgetArchive(*forget)
+		}
 		if *takeover {
 			return c.takeOverArchive(*to)
 		}
@@ -58,27 +63,7 @@ func archiveCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		var at, end atomic.Int64
-		done := pollProgress(c.ctx(), "archiving", func(context.Context) (int64, int64, error) { return at.Load(), end.Load(), nil })
-		manifest, added, err := archive.Write(c.ctx(), c.brokerLog(), *to, format, func(to, settled domain.Position) {
-			at.Store(int64(to))
-			end.Store(int64(settled))
-		})
-		done()
-		if err != nil {
-			return withInterruptionNote(err, "the archive is incomplete, with "+pluralize(added, "new file"), "run the command again to add the rest")
-		}
-		fresh := manifest.Files[len(manifest.Files)-added:]
-		return c.show(manifest, func(t *table) {
-			if added == 0 {
-				t.row("the archive holds all of the log already")
-				return
-			}
-			t.row("FILE", "EVENTS", "BYTES", "COMPRESSED")
-			for _, f := range fresh {
-				t.row(f.Name, f.Events, f.Bytes, f.Size)
-			}
-		})
+		return c.writeArchive(*to, format)
 	})
 	return cmd
 }

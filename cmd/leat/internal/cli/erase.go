@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -28,7 +29,8 @@ func eraseCommand(c *cli) *cobra.Command {
 			"With --archive, the command also erases the messages that only the archive has, and keeps up to 1 GiB of its\n" +
 			"files in TMPDIR meanwhile. Name the broker's continuous archive to wait for the erasure there. The archive must\n" +
 			"belong to the broker's database. One that the log can no longer continue does not get the log's earlier erasures.\n\n" +
-			"Without --archive, the next leat archive rewrites the files, but only for the messages that were found in the log.",
+			"Without --archive, the next leat archive erases the messages in a nightly archive. If that has events which the log has\n" +
+			"dropped, the erasure is unfinished until then, and the command exits with 5. A single export needs --archive.",
 		Example: `  leat erase --key customer-4711 --reason 'request of the customer' --dry-run
   leat erase --header customer=4711 --archive /backup/leat --yes
   leat erase --id 1234 --with-effects
@@ -116,7 +118,11 @@ func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 	} else if err != nil {
 		return err
 	}
-	return c.showErasure(result, request, "No message matches, or those that did were erased before. leat find --payload searches by the exact value of a field.")
+	err = c.showErasure(result, request, "No message matches, or those that did were erased before. leat find --payload searches by the exact value of a field.")
+	if err != nil || request.DryRun {
+		return err
+	}
+	return unfinishedErasureError(&result)
 }
 
 // replayErasures repeats the erasures that an archive records.
@@ -172,17 +178,18 @@ func (c *call) showErasure(result api.Erasure, request api.EraseRequest, nothing
 	})
 }
 
-// uncountedArchivePath returns the location of the broker's continuous archive if the erasure also affects messages there
-// that the result's counts leave out. Otherwise it returns "".
+// uncountedArchivePath returns the locations of the continuous and nightly archives in which the erasure also affects messages
+// that the result's counts leave out, or "".
 func uncountedArchivePath(result *api.Erasure) string {
+	var locations []string
 	if result.Remains != nil {
 		for _, place := range result.Remains.Places {
-			if place.Kind == "archive" {
-				return place.Name
+			if place.Kind == "archive" && place.Name != "" {
+				locations = append(locations, place.Name)
 			}
 		}
 	}
-	return ""
+	return strings.Join(locations, " or ")
 }
 
 func erasureEffectRows(t *table, effects *api.ErasureEffects, included bool) {

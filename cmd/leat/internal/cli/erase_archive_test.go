@@ -65,6 +65,7 @@ func TestEraseReachesDroppedVersionsInAnArchive_Long(t *testing.T) {
 func TestEraseSparesAMessageWithAReusedID_Long(t *testing.T) {
 	t.Parallel()
 	a, dir := correctedTwice(t)
+	a.Leat("archive", "--forget", dir)
 	a.closePartition()
 	a.Leat("archive", "--to", t.TempDir())
 	a.dropClosed()

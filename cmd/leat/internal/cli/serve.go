@@ -79,7 +79,7 @@ func serveCommand(c *cli) *cobra.Command {
 		"0: as large as the disk of the embedded PostgreSQL, or unlimited on another server")
 	flags.Var(newParsedFlag(&config.DiskReserve, "5", parsePercent), "disk-reserve", "percent of the disk, but 1 to 4 GiB, or of the budget, that must stay free; "+
 		"the broker refuses publishes while less is free")
-	flags.BoolVar(&config.Archived, "log-retention-archived", false, "with --log-retention: keep events that leat archive has not archived yet")
+	flags.BoolVar(&config.Archived, "log-retention-archived", false, "with --log-retention: drop only events that some archive has, even if there is no nightly or continuous archive to wait for")
 	flags.StringVar(&config.Archive, "archive", "", "archive the log continuously to this directory or s3://bucket/prefix; "+
 		"retention on all brokers of the database then drops only what is archived, until one starts with --archive off")
 	flags.Var(newParsedFlag(&config.ArchiveInterval, "1h", parseAge), "archive-interval", "with --archive: how long an event waits for the archive at most; each run adds a file")

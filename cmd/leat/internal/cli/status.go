@@ -89,6 +89,9 @@ func statusTable(t *table, s api.Status) {
 	if s.Archive != nil {
 		t.row("archive", archiveText(s.Archive))
 	}
+	for _, a := range s.NightlyArchives {
+		t.row("nightly archive", nightlyArchiveText(&a))
+	}
 	t.row("configuration", configurationText(s.Configuration))
 	t.row("queue views", viewsText(s))
 	for _, b := range s.Backfills {

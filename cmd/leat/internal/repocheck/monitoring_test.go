@@ -68,6 +68,7 @@ func metricsOf(t *testing.T) map[string]*metric {
 	broker.Leat("channel", "alter", "s", "--expected-alerts", "LeatNoReaders", "--expected-wait", "1h")
 	broker.Leat("point", "alter", "s", "p", "--expected-wait", "1h")
 	broker.Leat("channel", "alter", "x", "--expected-alerts", "LeatUnroutable")
+	broker.Sendf("PUT /v1/log/archives/a", `{"location":"/backup","from":1,"to":1}`)
 	text := string(broker.Get("/metrics"))
 	found := map[string]*metric{}
 	for _, about := range regexp.MustCompile(`(?m)^# HELP (\w+) (.*)\n# TYPE \w+ (\w+)\n((?:[^#].*\n)+)`).FindAllStringSubmatch(text, -1) {

@@ -32,6 +32,8 @@ type Manifest struct {
 	// Erasing lists the messages of an unfinished erasure in an archive that the log no longer appends to. Once they
 	// are partly erased, the erasure's selector may no longer find them.
 	Erasing []domain.MessageID `json:"erasing,omitempty"`
+	// ID is set by the first complete run of leat archive. Later runs report the archive to the broker under it.
+	ID string `json:"id,omitempty"`
 
 	// The rest is the state of a run. storedManifest says which of it is saved.
 	Owner   Owner           `json:"-"`

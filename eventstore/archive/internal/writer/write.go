@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"leat/eventstore"
+	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/domain"
@@ -44,9 +45,14 @@ type Source interface {
 
 // CatchUp seals the log and archives its new events, but leaves the erasures to a later run.
 func CatchUp(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, progress func(done, end domain.Position)) error {
+	return CatchUpAs(ctx, m, from, dir, "", progress)
+}
+
+// CatchUpAs is CatchUp with a format for the new files. "" stands for that of the last file.
+func CatchUpAs(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, format codec.Format, progress func(done, end domain.Position)) error {
 	sealed, err := from.Seal(ctx)
 	if err == nil {
-		_, err = Extend(ctx, m, from, dir, m.LastFormat(), Goal{Sealed: sealed}, progress)
+		_, err = Extend(ctx, m, from, dir, cmp.Or(format, m.LastFormat()), Goal{Sealed: sealed}, progress)
 	}
 	return err
 }

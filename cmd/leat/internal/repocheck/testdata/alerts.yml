@@ -20,6 +20,7 @@ tests:
       - {series: 'leat_queue_open_circuits{instance="a", queue="q"}', values: 0x10 2x20}
       - {series: 'leat_stream_point_unattended_seconds{instance="a", stream="s", point="p"}', values: 0+60x30}
       - {series: 'leat_archive_lag_seconds{instance="a"}', values: 0+600x30}
+      - {series: 'leat_nightly_archive_holding_seconds{instance="a", archive="x", location="/backup"}', values: 86400x9 90000x20}
       - {series: 'leat_archive_damaged_files{instance="a"}', values: 0x9 2x20}
       - {series: 'leat_database_standby_lost_seconds{instance="a"}', values: 0x9 60+60x9 604800x10}
       - {series: 'leat_archive_interval_seconds{instance="a"}', values: 3600x30}
@@ -114,6 +115,13 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations: {summary: Commits have not waited for a synchronous standby for 6m 0s.}
       - {eval_time: 21m, alertname: LeatStandbyLost}
+      - {eval_time: 14m, alertname: LeatArchiveHoldsLog}
+      - eval_time: 15m
+        alertname: LeatArchiveHoldsLog
+        exp_alerts:
+          - exp_labels: {severity: warning, archive: x, location: /backup}
+            exp_annotations:
+              summary: Retention has waited 1d 1h 0m 0s for the archive /backup. Run leat archive, or give the archive up with leat archive --forget x.
       - {eval_time: 14m, alertname: LeatArchiveDamaged}
       - eval_time: 15m
         alertname: LeatArchiveDamaged
