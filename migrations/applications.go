@@ -143,6 +143,12 @@ with relations as (
     select 'pg_ts_dict', oid, dictnamespace, dictowner, null from pg_ts_dict
     union all
     select 'pg_largeobject', oid, null, lomowner, null from pg_largeobject_metadata
+    union all
+    select 'pg_publication', p.oid, null, p.pubowner, null
+    from pg_publication p
+    where not p.puballtables and p.pubname <> 'leat_streams'
+      and not exists (select from pg_publication_namespace s where s.pnpubid = p.oid)
+      and not exists (select from pg_publication_rel t join relations r on r.oid = t.prrelid where t.prpubid = p.oid and r.leats)
 )
 select format('alter %s %s owner to %I', coalesce(o.kind, i.type), i.identity, $1::text)
 from objects o
@@ -151,6 +157,21 @@ cross join lateral pg_identify_object(o.class, o.id, 0) i
 where o.owner = session_user::text::regrole
   and (n.nspname ~ '^(pg_.*|information_schema|leat_core)$') is not true
   and not exists (select from pg_depend d where d.classid = o.class and d.objid = o.id and d.objsubid = 0 and d.deptype in ('e', 'i'))`
+
+// handOverExtensionsSQL leaves the catalog as it would be if the login had created the trusted extensions, whose members belong
+// to the superuser in either case. PostgreSQL has no ALTER EXTENSION ... OWNER. Leat's functions need plpgsql.
+const handOverExtensionsSQL = `-- migrations.handOverExtensions
+with changed as (
+    update pg_extension e
+    set extowner = '` + pgsession.ApplicationRole + `'::regrole
+    where e.extowner = session_user::text::regrole and e.extname <> 'plpgsql'
+      and (e.extname, e.extversion) in (select v.name, v.version from pg_available_extension_versions v where v.trusted)
+    returning e.oid, e.extowner
+)
+insert into pg_shdepend (dbid, classid, objid, objsubid, refclassid, refobjid, deptype)
+select d.oid, 'pg_extension'::regclass, c.oid, 0, 'pg_authid'::regclass, c.extowner, 'o'
+from changed c, pg_database d
+where d.datname = current_database()`
 
 const (
 	isApplicationsDatabaseSQL = `-- migrations.isApplicationsDatabase
@@ -220,7 +241,7 @@ func handOverStatements(ctx context.Context, conn *pgx.Conn, database string, mi
 	}
 	rows, _ := conn.Query(ctx, handOverSQL, pgsession.ApplicationRole, names, signatures) // CollectRows returns the error
 	statements, err := pgx.CollectRows(rows, pgx.RowTo[string])
-	statements = append(statements, memberships...)
+	statements = slices.Concat(statements, []string{handOverExtensionsSQL}, memberships)
 	switch name := (pgx.Identifier{database}).Sanitize(); {
 	case migrated: // its owner could drop it, and set parameters for Leat's sessions
 		statements = append(statements, "grant create on database "+name+" to "+pgsession.ApplicationRole)

@@ -28,6 +28,7 @@ grant leat to leat_application; alter role leat_application nocreatedb; alter ro
 const shopSQL = `
 create schema shop;
 create extension citext;
+create extension pg_buffercache;
 create type shop.size as enum ('s');
 create type shop.pair as (a integer, b integer);
 create type shop.span as range (subtype = numeric);
@@ -42,6 +43,8 @@ create function shop.who() returns name language sql security definer return cur
 create procedure shop.tidy() language sql as '';
 create aggregate shop.tally(*) (sfunc = int8inc, stype = bigint, initcond = 0);
 select lo_create(4711);
+create publication changes for table carts;
+create publication everything for table leat.vhosts;
 create table leat.early (id serial);
 create function leat.early_count() returns bigint language sql return (select count(*) from leat.early);
 create function shop.audit() returns trigger language plpgsql as 'begin return null; end';
@@ -67,7 +70,7 @@ func TestLoginForApplications(t *testing.T) {
 		for _, statement := range []string{
 			`set role leat`, `set role leat_broker`, `create role clerk`, `select pg_read_file('PG_VERSION')`, `create extension file_fdw`,
 			`delete from leat.events`, `table leat.token_secrets`, `table leat.pseudonym_key`, `create table leat.mine ()`,
-			`drop schema leat cascade`, `alter database ` + database + ` set search_path = public`,
+			`drop schema leat cascade`, `drop extension plpgsql cascade`, `alter database ` + database + ` set search_path = public`,
 		} {
 			refusal := o.fails(`psql "` + application + `?dbname=` + database + `" -c "` + statement + `"`)
 			require.Regexp(t, "permission denied|must be owner", refusal, statement)
@@ -82,11 +85,12 @@ func TestLoginForApplications(t *testing.T) {
 	do("reports", `create table sales ()`)
 	broker.Stop(syscall.SIGTERM)
 	broker = o.serve("leat serve")
-	owned := strings.Fields(`4711 carts carts_1 carts_id_seq carts_number_seq cents early early_id_seq leat.early_count() numbers pair shop
+	owned := strings.Fields(`4711 carts carts_1 carts_id_seq carts_number_seq cents changes citext early early_id_seq leat.early_count() numbers pair shop
 		shop.tally() shop.tidy() shop.who() size sizes span totals waiting watermill_orders watermill_orders_offset_seq`)
 	require.ElementsMatch(t, owned, strings.Fields(o.sql(ownedByApplicationsSQL)))
 	requireLimited("leat")
 	require.Equal(t, "leat_application", do("leat", `insert into carts default values; table shop.waiting; select leat.early_count(); select shop.who()`))
+	do("leat", `drop extension citext cascade`)
 	do("reports", `alter table sales add id integer`)
 	do("leat", `drop database reports with (force)`)
 	do("leat", `create database reports`)
