@@ -19,7 +19,7 @@ var configurationHistoryDoc = operation{
 		queryParameter[string]("kind", "only these kinds, separated by commas: channel, link, relay, mirror, schedule, point, user, vhost, token or config"),
 		queryParameter[string]("actor", "only changes by this user or client"),
 		asOfParameter()),
-		queryParameter[time.Time]("since", "only changes at this time or later; a period continues into the broker's archive"),
+		queryParameter[time.Time]("since", "only changes at this time or later; default: all history, including the broker's archive"),
 		queryParameter[time.Time]("until", "only changes before this time")),
 	responses: okResponses[api.RevisionPage]("A page of changes."),
 }
