@@ -3,6 +3,7 @@ package cli
 import (
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -52,14 +53,15 @@ func (a *completeness) add(reasons ...string) {
 
 // verdict returns the error with which a command ends, given its own.
 func (a *completeness) verdict(cmd *cobra.Command, err error) error {
-	if err != nil && !errors.Is(err, errNoMessageFound) || !listsThings(canonicalCommandPath(cmd)) {
+	name := canonicalCommandPath(cmd)
+	if err != nil && !errors.Is(err, errNoMessageFound) || !listsThings(name) && name != "republish start" {
 		return err
 	}
 	cuts := slices.DeleteFunc(slices.Clone(a.reasons), func(reason string) bool { return isExpectedCut(cmd, reason) })
 	switch {
 	case len(cuts) == 0:
 		return err
-	case slices.Equal(cuts, []string{cutByLimit}):
+	case slices.Equal(cuts, []string{cutByLimit}) && !cmd.Flags().Changed("field") && !strings.HasPrefix(cmd.Flag("output").Value.String(), "csv"):
 		return errDefaultLimit
 	}
 	return errIncomplete
@@ -96,6 +98,12 @@ func namesStart(cmd *cobra.Command) bool {
 
 // noteCuts notes why a result lacks something. A limit does not matter to a --field of the list itself, such as nextCursor.
 func (p printer) noteCuts(result any) {
+	if r, ok := result.(api.Republish); ok { // a dry run answers with its counts, unless --field selects its list
+		if r.Preview != nil && int64(len(r.Preview.Messages)) < r.Messages && p.field != nil && p.field.selectsItemsOf(r) {
+			p.completeness.add(cutByLimit)
+		}
+		return
+	}
 	reasons := cutReasons(result)
 	if p.field != nil && !p.field.selectsItemsOf(result) {
 		reasons = slices.DeleteFunc(reasons, func(reason string) bool { return reason == cutByLimit })

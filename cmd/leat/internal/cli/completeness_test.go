@@ -33,6 +33,7 @@ func TestFieldHasAllPages(t *testing.T) {
 func TestExitCodeOfAnAnswerThatWasCut(t *testing.T) {
 	t.Parallel()
 	omitted := func(reason string) string { return fmt.Sprintf(`{"omitted":[{"reason":%q,"detail":"cut"}]}`, reason) }
+	const preview = `{"messages":2,"preview":{"messages":[{"messageId":1}]}}`
 	for _, c := range []struct {
 		line, response string
 		want           int
@@ -55,6 +56,8 @@ func TestExitCodeOfAnAnswerThatWasCut(t *testing.T) {
 		{"trace 1 --flow --limit 5", `{"truncated":true}`, exitRefused},
 		{"key show s k", `{"gaps":[{"from":1,"to":1,"cause":"erasure"}]}`, exitOK},
 		{"key show s k --from 1", `{"gaps":[{"from":1,"to":1,"cause":"retention"}]}`, exitRefused},
+		{"republish start q q --id 1,2 --dry-run --field preview.messages.messageId", preview, exitRefused},
+		{"republish start q q --id 1,2 --dry-run --field messages", preview, exitOK},
 		{"reconcile q r", `{"dropped":true}`, exitOK},
 		{"reconcile q r --since 2020-01-01", `{"dropped":true}`, exitRefused},
 		{"reconcile q r", `{"behind":"projection"}`, exitRefused},

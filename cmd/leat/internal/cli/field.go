@@ -42,7 +42,7 @@ func selectField(cmd *cobra.Command, name string) (*fieldSelection, error) {
 		return nil, usageErrorf(cmd, "the output of %s has no fields: leave out --field", cmd.CommandPath())
 	}
 	s.keepsBinaryExact = printsOneResult(cmd) && !isTerminal(cmd.OutOrStdout())
-	if listsThings(canonicalCommandPath(cmd)) && slices.ContainsFunc(s.resultTypes, s.selectsItems) {
+	if slices.ContainsFunc(s.resultTypes, s.selectsItems) {
 		useLargestPages(cmd)
 	}
 	var first error
@@ -60,11 +60,14 @@ func selectField(cmd *cobra.Command, name string) (*fieldSelection, error) {
 
 // selectsItems reports whether --field names something in each item of a list, rather than a field of the list itself.
 func (s *fieldSelection) selectsItems(r resultType) bool {
-	if r.goType == reflect.TypeFor[api.KeyPage]() { // the key's own fields take precedence over those of its messages
+	switch r.goType { // these results have a list, but their own fields take precedence over those of its items
+	case reflect.TypeFor[api.KeyPage]():
 		r.itemsField = "messages"
+	case reflect.TypeFor[api.Republish]():
+		r.itemsField = "preview.messages"
 	}
 	path, err := s.path(r.goType)
-	return err == nil && r.itemsField != "" && path[0] == r.itemsField
+	return err == nil && r.itemsField != "" && strings.HasPrefix(strings.Join(path, ".")+".", r.itemsField+".")
 }
 
 // selectsItemsOf is selectsItems for the type of a result.

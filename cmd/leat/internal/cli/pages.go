@@ -11,8 +11,13 @@ import (
 
 // useLargestPages raises the default limit of a command that reads all pages.
 func useLargestPages(cmd *cobra.Command) {
-	if limit := cmd.Flags().Lookup("limit"); limit != nil && !limit.Changed && limit.DefValue != "0" {
-		_ = limit.Value.Set("1000") // the flag is a number
+	dryRun, _ := cmd.Flags().GetBool("dry-run") // false if the command has no such flag
+	switch limit := cmd.Flags().Lookup("limit"); {
+	case limit == nil || limit.Changed:
+	case dryRun: // the preview of a recall is one long page
+		_ = limit.Value.Set("100000") // the flag is a number
+	case limit.DefValue != "0":
+		_ = limit.Value.Set("1000")
 	}
 }
 
