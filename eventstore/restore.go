@@ -108,8 +108,7 @@ func (s *Store) detectRestore(ctx context.Context, db querier, starting bool) er
 	}
 	if restored {
 		s.logger().Warn("this database was restored from a copy, and lacks what was written after the copy. Streams have a new epoch: "+
-			"consumers that had read beyond the end of a stream get the error epoch_changed, all others continue. "+
-			"Repeat later erasures with leat erase --archive", "epoch", epoch, "otherCluster", cluster)
+			"consumers that had read beyond the end of a stream get the error epoch_changed, all others continue", "epoch", epoch, "otherCluster", cluster)
 	} else if epoch != 0 {
 		s.logger().Info("PostgreSQL has come up without proof that it has lost nothing, as after a crash that no broker saw. "+
 			"As a precaution, message IDs jump ahead and streams have a new epoch", "epoch", epoch)

@@ -151,7 +151,13 @@ begin
     update leat.home h
     set restored = leat_core.append('log.restored', null, 'leat', '{}', data),
         restored_after = coalesce(kept.position, 0),
-        restored_at = to_timestamp(new_ / 1e6); -- the epoch of the log's mirrors
+        restored_at = to_timestamp(new_ / 1e6), -- the epoch of the log's mirrors
+        -- Where a takeover looks for lost events, even if the brokers have been given another archive by then.
+        lost_after = coalesce(case when h.needs_takeover then coalesce(h.lost_after, h.restored_after) end, kept.position, 0),
+        former_archives = array(
+            select unnest(h.former_archives) where h.needs_takeover
+            union
+            select a.location from leat.archiver a where a.archived_to > 0);
     update leat.home h
     set copied = h.restored,
         copied_at = greatest(clock_timestamp(), kept.at), -- the original's clock may be ahead
@@ -160,6 +166,17 @@ begin
         taken_over_at = null
     where is_copy;
     return data;
+end
+$$;
+
+-- Returns whether the open partitions have an event in a range of positions that may have taken access away for good.
+create function leat_core.may_revoke_access(after bigint, upto bigint) returns boolean
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
+begin
+    return exists (
+        select from leat_core.active_events() e
+        where e.kind in ('token.revoked', 'user.altered', 'user.deleted', 'vhost.declared', 'vhost.deleted')
+          and e.channel_id is null and e.position > after and e.position <= upto and e.data is not null and leat_core.is_rare(e.kind, e.data));
 end
 $$;
 

@@ -33,7 +33,7 @@ type Archive struct {
 //     per file written so far, so that problems show up at once. An event from the future, dated by a clock that was
 //     ahead, may have waited for any time;
 //   - when a million positions are unarchived, or a log partition has ended, which retention may be waiting to drop;
-//   - after an erasure, and after a run that did not finish.
+//   - after an erasure or a change of access, which a takeover has to find there, and after a run that did not finish.
 //
 // Events behind an open transaction count for the lag, but make no run due, because it could not archive them.
 const archiveStatusSQL = `-- queries.Archive
@@ -56,6 +56,7 @@ select a.location,
            or exists (select from leat.archive_erasures x where leat_core.erasure_is_due(x.due_at))
            or a.lag is not null and (a.lag >= least(a.every, make_interval(secs => a.files)) or a.lag < '0'
                or a.settled - a.archived_to >= 1000000
+               or leat_core.may_revoke_access(a.archived_to, a.settled)
                or a.erased_to > a.archived_to) -- the files have an erasure, but lack its event, which verification needs
            or exists (
                select from (select c.low, c.high from leat.closed_partitions c union all select o.low, o.high from leat_core.open_partitions() o) p

@@ -39,9 +39,11 @@ func (c *Client) NoteArchive(ctx context.Context, r api.ArchivedRange) (api.Arch
 
 // TakeOverArchive declares that a restored database replaces its original. Its mirrors then continue, and it may write to
 // the original's archives, which the original loses. It needs no archive.
-func (c *Client) TakeOverArchive(ctx context.Context) error {
-	_, err := call[struct{}](ctx, c, request{method: http.MethodPost, path: []string{"v1", "log", "archive", "takeover"}})
-	return err
+//
+// The broker first repeats the erasures and revocations that its continuous archive records, and the database lacks. If it
+// cannot, it takes over anyway, and says why in Failures. A broker of 1.14.0 repeats nothing, and the result is empty.
+func (c *Client) TakeOverArchive(ctx context.Context) (api.Takeover, error) {
+	return call[api.Takeover](ctx, c, request{method: http.MethodPost, path: []string{"v1", "log", "archive", "takeover"}})
 }
 
 // LogTransactions returns the first and last positions of transactions in a range of the log. Callers that split the

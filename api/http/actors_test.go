@@ -26,7 +26,7 @@ var withoutActor = map[string]string{
 	"POST /v1/tickets":      "a ticket lasts 30 seconds and adds no right; what is done with it is recorded under its user",
 	"POST /v1/log/seal":     "only brings forward a seal that the broker would make anyway, so log.sealed has the actor leat",
 	"POST /v1/log/archive/takeover": "the role of a copy belongs to its database, and not to the log, which the original shares. " +
-		"The archive's manifest records the new owner, and the broker's output names the caller",
+		"The archive's manifest records the new owner, and the broker's output names the caller. Only what it erases or revokes again gets events",
 	"PUT /v1/log/archives/{archive}":           "belongs to a run of leat archive, whose log.archived events name the caller",
 	"POST /v1/log/archives/{archive}/erasures": "the same",
 	"DELETE /v1/log/archives/{archive}":        "which archives a database waits for is not part of the log, which its copies share. The broker's output names the caller",

@@ -50,15 +50,20 @@ func (c *call) skippedFilesProblem() *api.Problem {
 var takeOverArchiveDoc = operation{
 	id: "takeOverArchive", summary: "Let a restored database replace its original",
 	description: "Its mirrors continue, and it may write to the original's archives. The original can then no longer continue them, " +
-		"and the erasures of this database are applied to them. The request is idempotent, and needs no archive.",
-	responses: []responseSpec{{status: http.StatusNoContent, doc: "This database has replaced its original."}},
+		"and the erasures of this database are applied to them. The request is idempotent, and needs no archive.\n\n" +
+		"The broker first repeats the erasures and revocations that its continuous archive records, and the database lacks. " +
+		"They may include the caller's own credentials. If no administrator can log in afterwards, it writes a new token to its --token-file.",
+	responses: okResponses[api.Takeover]("This database has replaced its original, even if there are failures."),
 }
 
 func (s *server) takeOverArchive(c *call) error {
-	if err := s.Log.Store.TakeOverArchive(c.ctx()); err != nil {
+	c.mayHaveCommitted = true // each step commits
+	result, err := s.TakeOver(c.ctx(), c.actor)
+	s.refreshAccess(c)
+	if err != nil {
 		return err
 	}
-	s.Logger.Warn("this database has taken over from its original", "actor", c.actor)
-	c.w.WriteHeader(http.StatusNoContent)
-	return nil
+	s.Logger.Warn("this database has taken over from its original",
+		"actor", c.actor, "erased", len(result.Erased), "revocations", len(result.Revocations), "failures", result.Failures)
+	return c.respond(http.StatusOK, result)
 }

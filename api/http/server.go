@@ -78,6 +78,9 @@ type Config struct {
 	// StreamReads is the memory for pages of streams, shared with the subscriptions. Default: a private pool.
 	StreamReads *readbudget.Pool
 
+	// TakeOver lets a restored database replace its original.
+	TakeOver func(ctx context.Context, actor string) (api.Takeover, error)
+
 	// Delivered returns, for the metrics, how many messages of a stream this broker has delivered. It is optional.
 	Delivered func(stream domain.ChannelID) int64
 }

@@ -125,6 +125,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		Disk:        b.disk.State,
 		Tasks:       b.tasks,
 		Examine:     doctor{pool: pool, store: b.store, views: b.views, queries: reader, disk: b.disk, replica: replica, tasks: b.tasks, retentionConfig: b.retention, configFile: config.parsedConfigFile}.runChecks,
+		TakeOver:    func(ctx context.Context, actor string) (api.Takeover, error) { return b.takeOver(ctx, actor, config) },
 		Head:        b.logHead,
 		Tail:        func(walEnd uint64) api.Tail { return tailStatusOf(b.tail.State(), walEnd) },
 		Streams:     subscriptions,
@@ -303,9 +304,6 @@ func (b *broker) prepareDatabase(ctx context.Context, config Config) error {
 	if _, err := b.pool.Exec(ctx, markLostVersionsSQL); err != nil { // before any entity can be updated
 		return fmt.Errorf("look for versions that were lost in gaps of the log: %w", err)
 	}
-	if err := b.prepareArchive(ctx, config); err != nil {
-		return err
-	}
 	b.warnIfSigningStopped(ctx)
 	settled, err := b.store.SettledPosition(ctx)
 	if err != nil {
@@ -318,7 +316,9 @@ func (b *broker) prepareDatabase(ctx context.Context, config Config) error {
 	// before it would count as lost. Other publishers get their turn in the pause.
 	for {
 		err = b.store.NoticeRestore(ctx, true)
-		if !errors.Is(err, &domain.Error{Code: domain.Busy}) || !supervise.Sleep(ctx, time.Second) {
+		if err == nil { // only now, because a restore records the archive that the backup names
+			return b.prepareArchive(ctx, config)
+		} else if !errors.Is(err, &domain.Error{Code: domain.Busy}) || !supervise.Sleep(ctx, time.Second) {
 			return err
 		}
 	}

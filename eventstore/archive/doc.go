@@ -43,6 +43,9 @@
 // before it takes the lock, and again once it has it (owner.go). The guard also compares the log with the files, which stops a
 // clone that has its original's ID, and keeps retention from trusting what such a clone has written (TestCopiesAgainstModel_Long).
 //
+// After a restore, FindLost finds the erasures and changes of access that the archive has and the log lacks (lost.go). A takeover
+// repeats them.
+//
 // # Lookups
 //
 //	summaries in the manifest ─▶ index of a file ─▶ chunk (ranged read, checksum) ─▶ block of events

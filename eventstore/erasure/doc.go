@@ -31,5 +31,6 @@
 //     the old file is deleted (eventstore/archive/internal/erase/rewrite.go).
 //
 // The log always comes first, so an interrupted erasure resumes from its message.erased events. In the other direction, an
-// erasure that only an archive records reaches the log only through an operator (archive.FindRevived).
+// erasure that only an archive records reaches the log only through an operator: by a takeover (archive.FindLost), or by
+// leat erase --archive (archive.FindRevived).
 package erasure

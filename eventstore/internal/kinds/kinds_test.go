@@ -41,6 +41,9 @@ var ownLists = map[string]string{
 	"message.altered message.dead_lettered message.delivered message.recovered": "what the statistics follow between arrival and end",
 
 	"mirror.declared mirror.deleted schedule.declared schedule.deleted user.altered user.created vhost.declared vhost.deleted": "their predecessors",
+
+	"token.revoked user.altered user.created user.deleted user.logged_out vhost.declared vhost.deleted": "what a takeover repeats",
+	"token.revoked user.altered user.deleted vhost.declared vhost.deleted":                              "what is archived at once for that",
 }
 
 // Every list of event kinds that is hard-coded in the module's Go and SQL agrees with Table.

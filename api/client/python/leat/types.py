@@ -2846,6 +2846,15 @@ class RevisionPage(TypedDict):
     revisions: list[Revision]
 
 
+class RevokedAccess(TypedDict):
+    detail: str
+    """what was done, for people"""
+    kind: Literal["token", "user", "disabled", "password", "rights", "sessions", "vhost"]
+    name: NotRequired[str]
+    """id of the token, or name of the virtual host"""
+    user: str
+
+
 class RevokedFrame(TypedDict):
     receipts: list[str]
     """cancel their handlers, and do not start any"""
@@ -3341,6 +3350,27 @@ class Tail(TypedDict):
     """name of the temporary replication slot, which ends with its connection"""
 
 
+class Takeover(TypedDict):
+    archives: list[TakeoverArchive]
+    """the continuous archives that were compared with the log"""
+    erased: list[int]
+    """the messages that were erased again"""
+    failures: NotRequired[list[str] | None]
+    """what could not be read or done; the database has taken over anyway, and a further request does the rest"""
+    newToken: NotRequired[TokenFile]
+    """absent unless no administrator's credentials had remained"""
+    revocations: list[RevokedAccess]
+    """the access that was taken away again"""
+    schedules: NotRequired[list[str] | None]
+    """schedules that publish an erased message again; delete them, and erase by the header leat-schedule"""
+
+
+class TakeoverArchive(TypedDict):
+    location: str
+    until: NotRequired[str]
+    """when its events end; later erasures and revocations are unknown"""
+
+
 class Task(TypedDict):
     error: NotRequired[str]
     """why the last run failed; absent if it did not"""
@@ -3371,6 +3401,12 @@ class Token(TypedDict):
     revokedAt: NotRequired[str]
     token: NotRequired[str]
     """the whole token; only the response that creates it has it"""
+    user: str
+
+
+class TokenFile(TypedDict):
+    file: str
+    """on the broker's machine"""
     user: str
 
 

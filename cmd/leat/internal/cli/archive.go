@@ -39,7 +39,8 @@ func archiveCommand(c *cli) *cobra.Command {
 	name := cmd.Flags().String("format", "", "format of the new files: ndjson or parquet (default: the format of the archive's last file, or ndjson in a new archive)")
 	index := cmd.Flags().Bool("index", false, "only add or update the indexes of files that earlier releases have written; needs no broker")
 	repair := cmd.Flags().Bool("repair", false, "read all files, and write the damaged ones again if the log still has their events")
-	takeover := cmd.Flags().Bool("takeover", false, "only declare that the broker's restored database replaces its original, and takes over its mirrors and archives; with --to, take over just that archive")
+	takeover := cmd.Flags().Bool("takeover", false, "only declare that the broker's restored database replaces its original, takes over its mirrors and archives, and repeats "+
+		"the erasures and revocations that the broker's archive records; with --to, take over just that archive")
 	forget := cmd.Flags().String("forget", "", "only give up the nightly archive with this location or ID, so that retention and erasures no longer wait for it")
 	cmd.RunE = c.withBroker(func(c *call) error {
 		if cmd.Flags().Changed("forget") {
@@ -80,10 +81,7 @@ func (c *call) takeOverArchive(dir string) error {
 		}
 		return c.printResult(archive.Manifest{Files: []archive.File{}}, "the archive now belongs to this database")
 	}
-	if err := c.broker.TakeOverArchive(c.ctx()); err != nil {
-		return err
-	}
-	return c.printResult(archive.Manifest{Files: []archive.File{}}, "this database has replaced its original: its mirrors and archiving continue")
+	return c.takeOver()
 }
 
 // archiveFormat returns the format of --format. "" means the format of the archive's last

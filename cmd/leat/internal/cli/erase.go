@@ -22,7 +22,7 @@ func eraseCommand(c *cli) *cobra.Command {
 			"streams. Messages that wait in a queue are removed from it. The log keeps their events, and names the user that erased them.\n" +
 			"The command counts the messages and asks first. Without a terminal it needs --yes. After an error, repeat it.\n" +
 			"At the end it lists what it could not reach. With --archive alone, it repeats the erasures that the archive records:\n" +
-			"do that after restoring a database backup.\n\n" +
+			"do that after restoring a database backup, unless it is the broker's own archive, which the takeover reads.\n\n" +
 			"The snapshots that contain an erased event of a versioned stream are erased with it.\n" +
 			"Messages that were nacked together with an erased one lose their shared reason. Former schedules that match, or\n" +
 			"that published an erased message, lose their payloads.\n\n" +

@@ -109,6 +109,7 @@ var resultTypesByCommand = func() map[string][]resultType {
 	add(objectResult[api.LogIdentity](), "log name")
 	add(objectResult[api.SealResult](), "log seal")
 	add(objectResult[archive.Manifest](), "archive")
+	add(objectResult[api.Takeover](), "archive")
 	add(objectResult[archive.Restored](), "restore")
 	add(objectResult[api.Erasure](), "erase")
 	add(objectResult[api.Reconciliation](), "reconcile")

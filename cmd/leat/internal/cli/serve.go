@@ -48,7 +48,7 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.StringVar(&config.Issuer.TokenFile, "oidc-token-file", "", "file with a bearer token for fetching the issuer's keys, as the API server of Kubernetes requires")
 	flags.StringVar(&config.Configuration, "config", "", "file that declares channels and more, as for leat config; a new file is applied once, and an earlier one again if the broker starts alone and no person has applied the later one")
 	flags.BoolVar(&config.RequireAuth, "require-auth", false, "require credentials from the first start, also on loopback or a Unix socket, as behind a proxy")
-	flags.StringVar(&config.TokenFile, "token-file", "", "file for the token of the first administrator; the broker makes this user if it requires credentials and there are no users (default: admin.token in --data)")
+	flags.StringVar(&config.TokenFile, "token-file", "", "file for the token of the first administrator; the broker makes this user if it requires credentials and there are no users. A takeover that leaves no administrator's credentials writes a new token here (default: admin.token in --data)")
 	flags.StringVar(&config.Data, "data", "data", "data directory of the embedded PostgreSQL")
 	flags.StringVar(&config.DatabaseURL, "database-url", "", "URL of an existing PostgreSQL, version 15 or newer, instead of an embedded one; file:PATH reads the URL from a file, whose password may change")
 	flags.StringVar(&config.DirectURL, "direct-url", "", "URL of the same database without a transaction pooler, for migrations, replication and LISTEN (default: --database-url)")

@@ -25,7 +25,7 @@ import (
 const (
 	inBetween    = 20 * time.Millisecond
 	restoredLine = "this database was restored from a copy, and lacks what was written after the copy. Streams have a new epoch: " +
-		"consumers that had read beyond the end of a stream get the error epoch_changed, all others continue. Repeat later erasures with leat erase --archive"
+		"consumers that had read beyond the end of a stream get the error epoch_changed, all others continue"
 )
 
 // tools runs PostgreSQL's own programs, in the version of a pool's server.
