@@ -25,11 +25,21 @@ type RepublishRequest struct {
 
 	AckedBy *string             `json:"ackedBy,omitempty" maxLength:"255" doc:"queues: only messages that this user or client has acked, where * is any text. Positions and times are then those of the acks, and so is the order"`
 	IDs     *[]domain.MessageID `json:"ids,omitempty" maxItems:"50000" doc:"only these messages of the source; an empty list selects none"`
-	Again   bool                `json:"again,omitempty" doc:"whether to mark the copies with the header leat-recall, so that inboxes process them once more"`
 	Limit   int                 `json:"limit,omitempty" minimum:"0" maximum:"100000" doc:"how many messages the preview of a dry run lists; default 1000"`
 
-	SkipRecalled bool `json:"skipRecalled,omitempty" doc:"whether to leave out the messages that an earlier recall with again has run again in the target"`
-	SkipLinks    bool `json:"skipLinks,omitempty" doc:"whether to keep the copies in the target, so that they follow none of its links"`
+	Newer string `json:"newer,omitempty" enum:"include,skip" doc:"for a recall of a FIFO queue into itself; required if the selected keys have newer messages, which the copies would overtake. include: run those again too, in order. skip: run only the selection"`
+
+	// These are true by default for a recall of a queue into itself, so the client takes false to mean that they are not set.
+	Again        bool `json:"again,omitempty" doc:"whether to mark the copies with the header leat-recall, so that inboxes process them once more. Default: true for a recall of a queue into itself, unless no consumer has acked or discarded any of the ids, as after a purge"`
+	SkipRecalled bool `json:"skipRecalled,omitempty" doc:"whether to leave out the messages that an earlier recall with again has run again in the target. The default is that of again"`
+	SkipLinks    bool `json:"skipLinks,omitempty" doc:"whether to keep the copies in the target, so that they follow none of its links. Default: true for a recall of a queue into itself"`
+
+	// Unmarked lets inboxes skip the copies of a recall. The client sends it as "again": false.
+	Unmarked bool `json:"-"`
+	// RepeatRecalled also copies what an earlier recall has run. The client sends it as "skipRecalled": false.
+	RepeatRecalled bool `json:"-"`
+	// FollowLinks lets the copies of a recall follow the queue's links. The client sends it as "skipLinks": false.
+	FollowLinks bool `json:"-"`
 }
 
 // RecallHeader marks the copies of a republish with Again. Its value is the id of that republish. The broker removes the
@@ -66,7 +76,7 @@ type Republish struct {
 
 	AckedBy   string         `json:"ackedBy,omitempty"`
 	Again     bool           `json:"again,omitempty"`
-	SkipLinks bool           `json:"skipLinks,omitempty" doc:"the copies stay in the target and follow none of its links, because the request says so or the user may not publish to it"`
+	SkipLinks bool           `json:"skipLinks,omitempty" doc:"the copies stay in the target and follow none of its links, as in a recall, or because the user may not publish to it"`
 	Preview   *RecallPreview `json:"preview,omitempty" doc:"only at the end of a dry run with ackedBy, ids, again or skipRecalled"`
 
 	SkipRecalled bool       `json:"skipRecalled,omitempty"`
@@ -74,6 +84,9 @@ type Republish struct {
 	Superseded   int64      `json:"superseded,omitempty" doc:"messages that a recall left out, because it also selects a later run of them"`
 	Recalled     int64      `json:"recalled,omitempty" doc:"other messages that an earlier recall has run again. With skipRecalled they were left out; otherwise they are among messages"`
 	GoneUntil    *time.Time `json:"goneUntil,omitempty" doc:"the log lacks a part of the range before this time, because of retention or a gap. Its messages are neither republished nor counted"`
+
+	Newer         string `json:"newer,omitempty" enum:"include,skip"`
+	NewerMessages int64  `json:"newerMessages,omitempty" doc:"in a recall of a FIFO queue into itself: other messages, acked or still to be processed, that follow a selected one of their key. With newer: include they are among messages; otherwise the copies overtake them"`
 
 	Warning string `json:"warning,omitempty" doc:"present if a point's parked messages return to their stream; only in the response that starts the republish, and in a dry run"`
 }
@@ -93,6 +106,7 @@ type RecalledMessage struct {
 	AckedBy    string           `json:"ackedBy,omitempty" doc:"only if the request has ackedBy"`
 	AckedAt    *time.Time       `json:"ackedAt,omitempty" doc:"only if the request has ackedBy"`
 	Recalled   bool             `json:"recalled,omitempty" doc:"an earlier recall has run it again"`
+	Newer      bool             `json:"newer,omitempty" doc:"it is copied because it follows a selected message of its key"`
 }
 
 // RecallDestination is a channel that a recall would copy messages into.

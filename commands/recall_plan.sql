@@ -10,8 +10,9 @@ language sql immutable as $$
     select num_nonnulls(r.acked_by, r.listed, r.again, r.skip_recalled) > 0
 $$;
 
--- Returns the first run of each message, and its oldest ancestor. A message that has left the log has no parent.
-create function leat_core.first_runs(ids bigint[]) returns table (id bigint, first_run bigint, root bigint)
+-- Returns the first run of each message, its oldest ancestor, and the ID with which it first entered its channel. A message that has
+-- left the log has no parent.
+create function leat_core.first_runs(ids bigint[]) returns table (id bigint, first_run bigint, root bigint, entered bigint)
 language plpgsql stable set search_path = '' set jit = off set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
 declare
@@ -21,6 +22,7 @@ declare
     failed   boolean[];
     firsts   bigint[];
     roots    bigint[];
+    entries  bigint[];
     earlier  integer;
 begin
     -- Each step reads a whole generation. The union ends the climb at a message that is known, so many runs of one
@@ -38,13 +40,62 @@ begin
 
     for i in 1 .. cardinality(parents) loop
         earlier := parents[i];
-        while failed[i] and earlier is not null and channels[earlier] is distinct from channels[i] loop
+        while earlier is not null and channels[earlier] is distinct from channels[i] loop
             earlier := parents[earlier];
         end loop;
-        firsts[i] := coalesce(firsts[earlier], members[i]);
+        firsts[i] := coalesce(firsts[case when failed[i] then earlier else parents[i] end], members[i]);
+        entries[i] := coalesce(entries[earlier], members[i]);
         roots[i] := coalesce(roots[parents[i]], members[i]);
     end loop;
-    return query select u.id, firsts[width_bucket(u.id, members)], roots[width_bucket(u.id, members)] from unnest(ids) u (id);
+    return query select u.id, firsts[n], roots[n], entries[n] from unnest(ids) u (id), width_bucket(u.id, members) n;
+end
+$$;
+
+-- Returns the kind of the event with which each of these messages has left a queue. It has no row for a message that is still
+-- there. ids must be ascending. The events close to a message are in the index events_batches, and the others in events_late.
+create function leat_core.endings(queue integer, ids bigint[]) returns table (id bigint, kind leat.event_kind)
+language plpgsql stable as $$ -- runs under its callers' settings
+#variable_conflict use_column
+declare
+    near int8multirange := (select range_agg(int8range(i.id, i.id + 16384)) from unnest(ids) i (id));
+begin
+    if near is null then
+        return;
+    end if;
+    return query
+    select l.id, l.kind
+    from (
+        select distinct on (m.id) m.id, e.kind
+        from leat_core.walk(format($q$
+            with events as not materialized (
+                select e.position, e.kind, e.message_ids, e.message_ranges from leat_core.events_in($1, $2) e
+                where e.channel_id = %s and e.message_ids is not null
+                  and e.kind in ('message.acked', 'message.discarded', 'message.purged', 'message.expired', 'message.redriven', 'message.recovered') -- kinds: leaves + message.recovered
+            )
+            select e.*
+            from unnest($3 * int8multirange(int8range($1, $2))) r (range)
+            cross join lateral (select * from events e where e.position >= lower(r.range) and e.position < upper(r.range) offset 0) e
+            union all
+            select e.*
+            from (values (0), (4096), (1048576)) w (spread)
+            cross join lateral unnest((select range_agg(int8range(lower(n) - w.spread, upper(n) + w.spread)) from unnest($3) n)) r (range)
+            cross join lateral (
+                select * from events e
+                where leat_core.spread(e.position, e.message_ids, e.message_ranges) = w.spread
+                  and e.message_ids[1] >= lower(r.range) and e.message_ids[1] < upper(r.range)
+                offset 0
+            ) e
+            union all
+            select * from events e where leat_core.spread(e.position, e.message_ids, e.message_ranges) = -1
+        $q$, queue), leat_core.parts(lower(near)), near) e (position bigint, kind leat.event_kind, message_ids bigint[], message_ranges int8multirange)
+        cross join lateral (
+            select i.id from unnest(e.message_ids) i (id) where ids[width_bucket(i.id, ids)] = i.id
+            union all
+            select unnest(ids[width_bucket(lower(r) - 1, ids) + 1:width_bucket(upper(r) - 1, ids)]) from unnest(e.message_ranges) r
+        ) m (id)
+        order by m.id, e.position desc
+    ) l
+    where l.kind <> 'message.recovered'; -- it had expired into the dead letters
 end
 $$;
 
@@ -86,7 +137,8 @@ $$;
 --
 --   superseded  a later run is selected too, and is copied instead; streams get every run, unless the copies are marked
 --   waiting     waits_in has the target
---   recalled    an earlier recall has run it again in the target, or behind it if that is an exchange
+--   recalled    an earlier recall has run it again in the target, or behind it if that is an exchange. A copy that was purged or has
+--               expired does not count
 --
 -- It is not stable, because it has to see the views of a rebuild that ends while it runs, as leat_core.need_views does.
 create function leat_core.plan_recall(r leat.republishes, ids bigint[])
@@ -121,8 +173,14 @@ begin
 
     with copies as materialized (
         select * from leat_core.republished_into(channels, family[1]) c where c.origin >= family[1]
+    ), marked as materialized (
+        select * from copies c where c.marked and (exchange or c.channel_id = r.target_id)
+    ), withdrawn as materialized (
+        select e.id
+        from (select c.channel_id, array_agg(c.id order by c.id) as ids from marked c where c.queued group by 1) q, leat_core.endings(q.channel_id, q.ids) e
+        where e.kind in ('message.purged', 'message.expired') -- kinds: leaves - message.acked - message.discarded - message.redriven
     ), candidates as materialized (
-        select c.id, c.origin, null::integer as queue from copies c where c.marked and (exchange or c.channel_id = r.target_id)
+        select c.id, c.origin, null::integer as queue from marked c where c.id not in (select w.id from withdrawn w)
         union all
         select c.id, c.origin, c.channel_id from copies c where c.queued and c.id > nullif(r.id, 0)
         union all

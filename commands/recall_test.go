@@ -1,6 +1,7 @@
 package commands_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -100,7 +101,7 @@ func TestRecallSelects(t *testing.T) {
 	interrupted, stop := context.WithCancel(ctx)
 	defer stop()
 	first, err := b.Republish(interrupted, commands.RepublishRequest{
-		Source: "bills", Target: "to", AckedBy: "v42@*", IDs: ids[:6], Again: true, Rate: 19, Progress: func(r eventstore.Republish) {
+		Source: "bills", Target: "to", AckedBy: "v42@*", IDs: ids[:6], Again: new(true), Rate: 19, Progress: func(r eventstore.Republish) {
 			if r.Messages > 0 {
 				stop()
 			}
@@ -116,6 +117,54 @@ func TestRecallSelects(t *testing.T) {
 	b.verify()
 }
 
+// A recall of a queue into itself marks its copies, keeps them from linked queues, and runs nothing twice. The undoing of a purge
+// marks nothing, and neither does a republish of a range.
+func TestRecallDefaults(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("bills", spec.Standard, commands.PolicyPatch{})
+	b.declare("shipping", spec.Standard, commands.PolicyPatch{})
+	ids := b.publish("bills", inTurns(2, 1)...)
+	b.link("bills", "shipping", spec.Match{})
+	exec(t, b.pool, `select setval('leat.position_seq', last_value + 20000) from leat.position_seq`) // so that the ack is a late event
+	b.ackBills("v42")
+	purge := func() {
+		_, err := b.Purge(ctx, "test", "bills")
+		require.NoError(t, err)
+	}
+	purge()
+	for name, c := range map[string]struct {
+		req  commands.RepublishRequest
+		want [3]bool
+	}{
+		"acks":       {commands.RepublishRequest{AckedBy: "v42"}, [3]bool{true, true, true}},
+		"ids":        {commands.RepublishRequest{IDs: ids}, [3]bool{true, true, true}},
+		"again":      {commands.RepublishRequest{Again: new(true)}, [3]bool{true, true, true}},
+		"purged":     {commands.RepublishRequest{IDs: ids[1:]}, [3]bool{false, true, false}},
+		"range":      {},
+		"trial":      {req: commands.RepublishRequest{AckedBy: "v42", Target: "shipping"}},
+		"turned off": {req: commands.RepublishRequest{AckedBy: "v42", Again: new(false), SkipLinks: new(false), SkipRecalled: new(false)}},
+	} {
+		c.req.Source, c.req.Target, c.req.DryRun = "bills", cmp.Or(c.req.Target, "bills"), true
+		r := b.republish(c.req)
+		require.Equal(t, c.want, [3]bool{r.Again, r.SkipLinks, r.SkipRecalled}, name)
+	}
+
+	req := commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "v42"}
+	b.republish(req)
+	purge()
+	second := b.republish(req)
+	require.EqualValues(t, 1, second.Copies, "the first copy was purged before it ran")
+	require.Equal(t, second.ID.String(), api.RecallOf(b.ackBills("v43")[0].Headers))
+	third := b.republish(req)
+	require.Equal(t, [2]int64{0, 1}, [2]int64{third.Messages, third.Recalled})
+
+	req.Newer = commands.NewerInclude
+	_, err := b.Republish(ctx, req)
+	require.Equal(t, "newer", refusal(t, err).Field)
+	b.verify()
+}
+
 // Two copies of one origin would get the same mark. An inbox would skip the second, which is the one that a
 // reconciliation checks.
 func TestRecallRunsAnOriginOnce(t *testing.T) {
@@ -127,7 +176,7 @@ func TestRecallRunsAnOriginOnce(t *testing.T) {
 	b.publish("shop", inTurns(1, 1)...)
 	b.republish(commands.RepublishRequest{Source: "shop", Target: "shop"})
 	last := b.ackBills("v42", "v42")[1].MessageID
-	require.Equal(t, []domain.MessageID{last}, b.selected(commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "v42", Again: true}))
+	require.Equal(t, []domain.MessageID{last}, b.selected(commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "v42", Again: new(true)}))
 }
 
 // Recalls that run at the same time, or are resumed later, queue each message once.
@@ -137,7 +186,7 @@ func TestRecallsAtOnce(t *testing.T) {
 	b.declare("bills", spec.Standard, commands.PolicyPatch{})
 	b.publish("bills", inTurns(60, 3)...)
 	b.ack("bills", b.receive("bills", 60)...)
-	req := commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "consumer", Again: true, Rate: 200}
+	req := commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "consumer", Again: new(true), Rate: 200}
 
 	interrupted, stop := context.WithCancel(ctx)
 	req.Progress = func(eventstore.Republish) { stop() }
@@ -178,7 +227,7 @@ func TestRecallWaitsForRoom(t *testing.T) {
 	b.publish("bills", inTurns(6, 1)...)
 	b.ack("bills", b.receive("bills", 6)...)
 	b.link("bills", "small", spec.Match{})
-	r, err := b.Republish(ctx, commands.RepublishRequest{Source: "bills", Target: "bills", Again: true, Wait: 100 * time.Millisecond})
+	r, err := b.Republish(ctx, commands.RepublishRequest{Source: "bills", Target: "bills", Again: new(true), SkipLinks: new(false), Wait: 100 * time.Millisecond})
 	require.Equal(t, domain.QueueFull, refusal(t, err).Code)
 	require.NotContains(t, err.Error(), "small", "the user may have no right on it")
 	b.publishTexts("small", "", "7")
@@ -206,7 +255,7 @@ func TestRecallThatFits(t *testing.T) {
 		queue := fmt.Sprint("small-", i)
 		b.declare(queue, spec.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: &c.limit, Overflow: new(commands.DropOldest)}})
 		var reached map[string]commands.RepublishDestination
-		req := commands.RepublishRequest{Source: "bills", Target: queue, Again: true, Rate: c.rate, Wait: 100 * time.Millisecond}
+		req := commands.RepublishRequest{Source: "bills", Target: queue, Again: new(true), Rate: c.rate, Wait: 100 * time.Millisecond}
 		req.DryRun, req.Reached = true, func(all map[string]commands.RepublishDestination) { reached = all }
 		b.republish(req)
 		require.Equal(t, c.full, reached[queue].Full, "%+v", c)
@@ -232,7 +281,7 @@ func TestRecallFitsOnlyWhileThereIsRoom(t *testing.T) {
 	b.publish("small", inTurns(92, 1)...)
 	crowd := sync.OnceFunc(func() { b.publish("small", inTurns(4, 1)...) })
 	r, err := b.Republish(ctx, commands.RepublishRequest{
-		Source: "bills", Target: "small", Again: true, Rate: 10, Wait: 100 * time.Millisecond,
+		Source: "bills", Target: "small", Again: new(true), Rate: 10, Wait: 100 * time.Millisecond,
 		Progress: func(r eventstore.Republish) {
 			if r.Messages > 0 {
 				crowd()
@@ -256,7 +305,7 @@ func TestLargeRecallEndsWithRoom(t *testing.T) {
 	b.declare("small", spec.Standard, commands.PolicyPatch{Limit: commands.LimitPatch{Messages: new(int64(20)), Overflow: new(commands.DropOldest)}})
 	b.publish("bills", inTurns(30, 1)...)
 	var consumed int64
-	_, err := b.Republish(ctx, commands.RepublishRequest{Source: "bills", Target: "small", Again: true, Progress: func(r eventstore.Republish) {
+	_, err := b.Republish(ctx, commands.RepublishRequest{Source: "bills", Target: "small", Again: new(true), Progress: func(r eventstore.Republish) {
 		require.LessOrEqual(t, r.Messages-consumed, int64(18))
 		if !r.Finished && r.Messages-consumed == 18 {
 			b.ack("small", b.receive("small", 1)...)
@@ -298,7 +347,7 @@ func TestRecallWaitsForARebuild_Long(t *testing.T) {
 			)
 			recall.Go(func() {
 				r, err = b.Republish(ctx, commands.RepublishRequest{
-					Source: "bills", Target: "bills", Again: true, DryRun: c.dryRun, Wait: 100 * time.Millisecond,
+					Source: "bills", Target: "bills", Again: new(true), DryRun: c.dryRun, Wait: 100 * time.Millisecond,
 					Progress: func(eventstore.Republish) { loseViews() },
 					Reached:  func(all map[string]commands.RepublishDestination) { full = all["bills"].Full },
 				})
@@ -336,18 +385,18 @@ func TestRecallKnowsOtherRuns(t *testing.T) {
 	b.link("shop", "bills", spec.Match{})
 	b.publish("shop", inTurns(1, 1)...)
 	b.ackBills("v42")
-	req := commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "v42", Again: true}
+	req := commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "v42", Again: new(true)}
 	b.republish(req)
 	for _, queue := range []string{"bills", "retry"} {
 		_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle(queue, b.receive(queue, 1)...), Action: "deadLetter"})
 		require.NoError(t, err)
 	}
-	for _, req := range []commands.RepublishRequest{req, {Source: "shop", Target: "shop", Again: true}} {
+	for _, req := range []commands.RepublishRequest{req, {Source: "shop", Target: "shop", Again: new(true)}} {
 		r := b.republish(req)
 		require.Equal(t, [3]int64{0, 1, 0}, [3]int64{r.Messages, r.Waiting, r.Unroutable}, req.Source)
 	}
 	require.Equal(t, "ready:1", b.states("bills"))
-	_, err := b.Republish(ctx, commands.RepublishRequest{Source: "bills", Target: "shop", SkipLinks: true})
+	_, err := b.Republish(ctx, commands.RepublishRequest{Source: "bills", Target: "shop", SkipLinks: new(true)})
 	require.Equal(t, "skipLinks", refusal(t, err).Field)
 }
 
@@ -366,7 +415,7 @@ func TestRecallKnowsCorrections(t *testing.T) {
 	require.NoError(t, err)
 	_, err = b.Correct(ctx, commands.CorrectRequest{Queue: "shipping", ID: copies[0].MessageID, Payload: []byte("2")})
 	require.NoError(t, err)
-	r := b.republish(commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "v42", Again: true})
+	r := b.republish(commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "v42", SkipLinks: new(false)})
 	require.Equal(t, [2]int64{2, 3}, [2]int64{r.Messages, r.Copies})
 	require.Equal(t, "ready:2", b.states("shipping"))
 }
@@ -380,10 +429,10 @@ func TestRecallIntoAStream(t *testing.T) {
 	b.publish("bills", inTurns(1, 1)...)
 	b.republish(whole("bills", "bills"))
 	b.ackBills("v42", "v42")
-	req := commands.RepublishRequest{Source: "bills", Target: "audit", AckedBy: "v42", Again: true}
+	req := commands.RepublishRequest{Source: "bills", Target: "audit", AckedBy: "v42", Again: new(true)}
 	require.Len(t, b.selected(req), 1)
 	exec(t, b.pool, `delete from leat.views_alive`)
-	req.Again = false
+	req.Again = nil
 	require.EqualValues(t, 2, b.republish(req).Messages)
 }
 
@@ -431,7 +480,7 @@ func TestRecallMarks(t *testing.T) {
 	order := b.publish("bills", commands.Message{Payload: []byte("1"), Headers: []byte(`{"leat-recall": "7", "own": 1}`)})
 	require.JSONEq(t, `{"own": 1}`, string(b.ackBills("v42")[0].Headers))
 
-	first := recall(commands.RepublishRequest{AckedBy: "v42", Again: true})
+	first := recall(commands.RepublishRequest{AckedBy: "v42"})
 	d := b.receive("bills", 1)[0]
 	require.JSONEq(t, fmt.Sprintf(`{"leat-recall": "%d", "own": 1}`, first.ID), string(d.Headers))
 	require.Equal(t, order[0], d.OriginMessageID)
@@ -442,7 +491,7 @@ func TestRecallMarks(t *testing.T) {
 	recall(commands.RepublishRequest{IDs: []domain.MessageID{d.MessageID}})
 	require.JSONEq(t, `{"own": 1}`, string(b.ackBills("v43")[0].Headers))
 
-	second := recall(commands.RepublishRequest{Again: true})
+	second := recall(commands.RepublishRequest{Again: new(true)})
 	require.EqualValues(t, 1, second.Messages, "the order and its two copies are run once")
 	require.Equal(t, second.ID.String(), api.RecallOf(b.ackBills("v44")[0].Headers))
 	b.verify()
@@ -469,7 +518,7 @@ func TestRecallOfManyRuns_Cost(t *testing.T) { // not parallel: it counts what t
 			runs++
 			b.ack("bills", b.receive("bills", 50)...)
 			before := blocks()
-			r := b.republish(commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "*", Again: true})
+			r := b.republish(commands.RepublishRequest{Source: "bills", Target: "bills", AckedBy: "*", Again: new(true)})
 			require.EqualValues(t, 50*(runs-1), r.Superseded)
 			perRun = (blocks() - before) / runs
 		}

@@ -38,10 +38,16 @@ type RepublishRequest struct {
 	// times are then those of the acks.
 	AckedBy string
 	IDs     []domain.MessageID // up to 50,000 messages of the source; nil does not limit the range, and an empty list selects none
-	Again   bool               // mark the copies with the header leat-recall, so that inboxes process them again
 
-	SkipLinks    bool // keep the copies in the target, so that they follow none of its links
-	SkipRecalled bool // leave out the messages that an earlier recall with Again has run again in the target
+	// These three default to true for a recall of a queue into itself, and otherwise to false. IDs of which no consumer has
+	// acked or discarded any undo a purge, and then only SkipLinks defaults to true.
+	Again        *bool // mark the copies with the header leat-recall, so that inboxes process them again
+	SkipLinks    *bool // keep the copies in the target, so that they follow none of its links
+	SkipRecalled *bool // leave out the messages that an earlier recall with Again has run again in the target
+
+	// Newer says what a recall of a FIFO queue into itself does with the newer messages of the selected keys: NewerInclude or
+	// NewerSkip. If there are any, it has no default, except in a dry run.
+	Newer string
 
 	DryRun bool // count messages, and write nothing
 	// Selected gets each page of a dry run: the ids of all its messages, and a description of those that are among the first
@@ -58,6 +64,12 @@ type RepublishRequest struct {
 	Progress func(eventstore.Republish)
 }
 
+// The values of RepublishRequest.Newer.
+const (
+	NewerInclude = "include" // run them again too, in order
+	NewerSkip    = "skip"    // run only the selection
+)
+
 // SelectedMessage is a message that a dry run would republish.
 type SelectedMessage struct {
 	ID         domain.MessageID
@@ -65,6 +77,7 @@ type SelectedMessage struct {
 	AckedBy    string     // only if the request has AckedBy
 	AckedAt    *time.Time // likewise
 	Recalled   bool       // it was recalled before
+	Newer      bool       // it is copied because it follows a selected message of its key
 }
 
 // RepublishDestination is what a dry run would put into one channel.
@@ -90,6 +103,7 @@ type republishState struct {
 	generation  int             // incremented by each resume; a caller with an older number is refused
 	endPosition domain.Position // where the range ends; 0 for a stream, whose offsets have no gaps
 	isRecall    bool
+	inOrder     bool  // it follows the order of its FIFO queue, and afterID is the last place that is done
 	next        int64 // the cursor, as in leat.republishes
 	afterID     domain.MessageID
 	rowText     string // row of leat.republishes, as text
@@ -104,7 +118,10 @@ const republishColumns = eventstore.RepublishColumns + `,
        coalesce(r.waiting, 0),
        coalesce(r.superseded, 0),
        coalesce(r.recalled, 0),
+       coalesce(r.newer, ''),
+       coalesce(r.newer_messages, 0),
        leat_core.is_recall(r),
+       r.in_order is true,
        r.next,
        r.after_id,
        r.run,
@@ -113,12 +130,14 @@ const republishColumns = eventstore.RepublishColumns + `,
 
 func (r *republishState) scanTargets() []any {
 	return append(r.Columns(), &r.AckedBy, &r.Again, &r.SkipLinks, (*zeronull.Timestamptz)(&r.GoneUntil), &r.SkipRecalled,
-		&r.Waiting, &r.Superseded, &r.Recalled, &r.isRecall, &r.next, &r.afterID, &r.generation, &r.endPosition, &r.rowText)
+		&r.Waiting, &r.Superseded, &r.Recalled, &r.Newer, &r.NewerMessages,
+		&r.isRecall, &r.inOrder, &r.next, &r.afterID, &r.generation, &r.endPosition, &r.rowText)
 }
 
 const planRepublishSQL = `-- commands.planRepublish
 select ` + republishColumns + `
-from leat_core.plan_republish($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, nullif($11, ''), nullif($12, ''), $13, $14, $15, $16) r`
+from leat_core.plan_republish($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, nullif($11, ''), nullif($12, ''), $13, $14, $15, $16,
+    nullif($17, '')) r`
 
 const startRepublishSQL = `-- commands.startRepublish
 select ` + republishColumns + `
@@ -165,7 +184,8 @@ const (
 //
 // AckedBy, IDs, Again and SkipRecalled make it a recall. A recall copies no message into a queue in which it still waits,
 // and only the last of several selected runs of a message. It waits for room in a queue that evicts when it is full, and
-// for the end of a rebuild of the queue views.
+// for the end of a rebuild of the queue views. A recall of a FIFO queue into itself keeps the order of that queue. If the selected
+// keys have newer messages and Newer is not set, the error is InvalidField.
 //
 // Republish works page by page. The transaction of a page also stores where the next page
 // begins. So a republish can be resumed after any failure, and no message is lost or repeated.
@@ -194,6 +214,8 @@ func (b Broker) Republish(ctx context.Context, req RepublishRequest) (eventstore
 	case err != nil:
 	case req.DryRun:
 		err = r.countForDryRun(ctx, &req)
+	case r.plan.needsChoice(&r.state):
+		err = r.plan.choiceError("")
 	default:
 		err = stmt.QueryRow(ctx, b.env.Pool, startRepublishSQL, []any{r.state.rowText, r.actor, r.ids}, r.state.scanTargets()...)
 		if err == nil {
@@ -221,7 +243,11 @@ func (b Broker) ResumeRepublish(ctx context.Context, req ResumeRequest) (eventst
 	if err != nil {
 		return eventstore.Republish{}, orNotFound(err, domain.NewError(domain.RepublishNotFound, "There is no republish %d.", req.ID))
 	}
-	if err = r.planRecall(ctx); err == nil {
+	switch err = r.planRecall(ctx); {
+	case err != nil:
+	case r.plan.needsChoice(&r.state):
+		err = r.plan.choiceError(". They have come since this recall began, so start it again with your choice: it leaves out what is done")
+	default:
 		err = r.run(ctx)
 	}
 	return r.state.Republish, err
@@ -233,6 +259,9 @@ func (req *RepublishRequest) check() error {
 	f.Name("target", req.Target)
 	f.Text(-1, "actor", req.Actor, check.MaxLabel)
 	f.Text(-1, "ackedBy", req.AckedBy, check.MaxLabel)
+	if req.Newer != "" && req.Newer != NewerInclude && req.Newer != NewerSkip {
+		f.Invalid(-1, "newer", "must be %s or %s", NewerInclude, NewerSkip)
+	}
 	if len(req.IDs) > maxRepublishIDs {
 		f.Invalid(-1, "ids", "must be at most %d ids: republish the others afterwards", maxRepublishIDs)
 	}
@@ -275,7 +304,7 @@ func (req *RepublishRequest) args(ids []domain.MessageID) []any {
 		pgtype.Int8{Int64: int64(req.From), Valid: req.From != 0},
 		pgtype.Int8{Int64: int64(req.To), Valid: req.To != 0},
 		req.FromOffset, req.ToOffset, stmt.Time(req.Since), stmt.Time(req.Until), pattern, req.Rate, req.Actor,
-		req.AckedBy, ids, req.Again, req.SkipLinks, req.SkipRecalled,
+		req.AckedBy, ids, req.Again, req.SkipLinks, req.SkipRecalled, req.Newer,
 	}
 }
 
@@ -350,6 +379,9 @@ func (r *republisher) run(ctx context.Context) error {
 	before := r.state.processedCount()
 	for r.reportProgress(); !r.state.Finished; r.reportProgress() {
 		if err := r.pause(ctx, 0); err != nil {
+			return err
+		}
+		if err := r.catchUp(ctx); err != nil {
 			return err
 		}
 		fitted, err := r.publishPage(ctx, size)

@@ -6,7 +6,7 @@
 -- current channel has that name. Null bounds do not limit the range. The range ends no later than the last event
 -- visible now, so that a republish never reads its own copies. Open transactions may still add events within the range,
 -- so the caller must wait for them before starting. acked_by, ids, again and skip_recalled make it a recall. ids must be
--- ascending.
+-- ascending. again, skip_links and skip_recalled are null unless the caller has chosen: this function has their defaults.
 create function leat_core.plan_republish(
     source        text,
     target        text,
@@ -21,9 +21,10 @@ create function leat_core.plan_republish(
     actor         text,
     acked_by      text default null,
     ids           bigint[] default null,
-    again         boolean default false,
-    skip_links    boolean default false,
-    skip_recalled boolean default false
+    again         boolean default null,
+    skip_links    boolean default null,
+    skip_recalled boolean default null,
+    newer         text default null
 ) returns leat.republishes
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
@@ -32,6 +33,7 @@ declare
     last_assigned bigint := (select s.last_value from leat.position_seq s);
     range_end     bigint;
     unknown       bigint;
+    own_queue     boolean; -- it is a recall of a queue into itself
 begin
     select c.* into channel
     from leat.channels c
@@ -57,7 +59,11 @@ begin
         least(to_position, (select e.position from leat_core.events_before(null, 1) e)), since, until, pattern, rate, actor,
         clock_timestamp(), 1, channel.kind = 'stream' and ids is null, 0, 0, 0, 0,
         0, 0, 0, 0, 0, 0, clock_timestamp(), false, acked_by, cardinality(ids), nullif(again, false), nullif(skip_links, false),
-        nullif(skip_recalled, false), null, null, null, null);
+        nullif(skip_recalled, false), null, null, null, null, null, newer, null);
+    own_queue := leat_core.is_recall(plan) and channel.kind = 'queue' and channel.id = plan.target_id;
+    if newer is not null and not (own_queue and channel.mode = 'fifo') then
+        raise exception 'is only for a recall of a FIFO queue into itself' using errcode = 'LE003', column = 'newer';
+    end if;
     if skip_links and (select c.kind from leat.channels c where c.id = plan.target_id) = 'exchange' then
         raise exception 'is not for an exchange, which has nothing but links: name one of its queues as the target' using errcode = 'LE003', column = 'skipLinks';
     end if;
@@ -88,6 +94,19 @@ begin
             raise exception 'Message % has left the log.', unknown using errcode = 'LE053', detail = (select b.first_position from leat.log_begin b);
         elsif unknown is not null then
             raise exception 'has %, which is not a message of %', unknown, to_json(source) using errcode = 'LE003', column = 'ids';
+        end if;
+    end if;
+    if own_queue then
+        plan.skip_links := nullif(coalesce(skip_links, true), false); -- the linked channels have had their copies
+        -- A list of messages that no consumer has finished undoes a purge. That runs nothing again.
+        if ids is null or num_nonnulls(acked_by, plan.again, newer) > 0
+            or exists (
+                select from leat_core.endings(channel.id, ids) e
+                where e.kind in ('message.acked', 'message.discarded')) -- kinds: ends - message.purged - message.redriven
+        then
+            plan.again := nullif(coalesce(again, true), false);
+            plan.skip_recalled := nullif(coalesce(skip_recalled, true), false);
+            plan.in_order := nullif(channel.mode = 'fifo', false);
         end if;
     end if;
     if ids is not null and acked_by is null then
@@ -160,7 +179,7 @@ create function leat_core.republish(
     size       integer,
     timeout_ms integer,
     ids        bigint[] default null, -- those of leat_core.plan_republish
-    plan       jsonb default null,    -- for a recall: the rows of leat_core.plan_recall for this page, by id
+    plan       jsonb default null,    -- for a recall: the rows of leat_core.plan_recall or plan_in_order for this page, by id
     listing    integer default null,  -- for the dry run of a recall: how many messages to describe
     rest       jsonb default null,    -- for a recall: the destinations of this page and all later ones, if known
     inout seen bigint default null,   -- for a recall: the position up to which plan knows the copies of other recalls
@@ -214,6 +233,7 @@ begin
     select count(*) as many, count(m.bytes) as kept, count(*) filter (where m.wanted and m.bytes is null) as gone, max(array[m.place, m.id]) as last,
         count(*) filter (where m.verdict = 'superseded') as superseded, count(*) filter (where m.verdict = 'waiting') as waiting,
         count(*) filter (where m.verdict = 'recalled' and (r.skip_recalled or m.bytes is not null)) as recalled,
+        count(*) filter (where m.verdict = 'newer' and (r.newer is distinct from 'include' or m.bytes is not null)) as newer,
         array_agg(m.id) filter (where m.bytes is not null) as ids,
         array_agg(m.origin) filter (where m.bytes is not null) as origins,
         array_agg(m.key) filter (where m.bytes is not null) as keys,
@@ -223,22 +243,23 @@ begin
         array_agg(m.expires_at) filter (where m.bytes is not null) as expires_ats,
         array_agg(m.waits_in) filter (where m.bytes is not null) as waits_in,
         array_agg(m.bytes) filter (where m.bytes is not null) as sizes,
-        jsonb_agg(jsonb_build_object('id', m.id, 'routingKey', m.key, 'ackedBy', m.acked_by, 'ackedAt', m.acked_at, 'recalled', m.verdict = 'recalled'))
+        jsonb_agg(jsonb_build_object('id', m.id, 'routingKey', m.key, 'ackedBy', m.acked_by, 'ackedAt', m.acked_at,
+                'recalled', m.verdict = 'recalled', 'newer', m.verdict = 'newer'))
             filter (where m.bytes is not null and m.n <= listing) as described
     into page
     from (
         with listed as materialized (
             select m.place, m.id, m.origin, m.key, m.headers, m.priority, m.due_at, m.expires_at, m.acked_by, m.acked_at, m.bytes,
                 m.ordinality as turn, v.verdict, p.waits_in,
-                m.wanted and (v.verdict is null or v.verdict = 'recalled' and r.skip_recalled is null) as wanted
-            from leat_core.republished(r, upto, size, ids) with ordinality m
+                m.wanted and (v.verdict is null or v.verdict = 'recalled' and r.skip_recalled is null or v.verdict = 'newer' and r.newer = 'include') as wanted
+            from leat_core.republished(r, upto, size, ids, plan) with ordinality m
             cross join lateral (
                 select x.planned ->> 'verdict', coalesce(x.planned -> 'waitsIn', '[]') || coalesce(queued -> (x.planned ->> 'firstRun'), '[]')
                 from (select plan -> m.id::text offset 0) x (planned)
                 offset 0
             ) p (verdict, waits_in)
             cross join lateral (
-                select case when p.waits_in @> to_jsonb(entry.id) and p.verdict is distinct from 'superseded' then 'waiting' else p.verdict end
+                select case when p.waits_in @> to_jsonb(entry.id) and coalesce(p.verdict, '') not in ('superseded', 'newer') then 'waiting' else p.verdict end
                 offset 0
             ) v (verdict)
         ), unsized as materialized (
@@ -284,11 +305,17 @@ begin
     r.waiting := nullif(coalesce(r.waiting, 0) + page.waiting + reach.held, 0);
     r.superseded := nullif(coalesce(r.superseded, 0) + page.superseded, 0);
     r.recalled := nullif(coalesce(r.recalled, 0) + page.recalled, 0);
-    r.next := coalesce(page.last[1], r.next);
-    r.after_id := coalesce(page.last[2], r.after_id);
-    if page.many < size or not exists (select from leat_core.republished(r, upto, 1, ids)) then
-        r.next := upto + 1;
-        r.after_id := 0;
+    r.newer_messages := nullif(coalesce(r.newer_messages, 0) + page.newer, 0);
+    if r.in_order then -- an empty page ends it, and until then next only shows the progress
+        r.after_id := coalesce(page.last[1], r.after_id);
+        r.next := case when page.many = 0 then r.last + 1 else greatest(r.next, least(r.after_id, r.last)) end;
+    else
+        r.next := coalesce(page.last[1], r.next);
+        r.after_id := coalesce(page.last[2], r.after_id);
+        if page.many < size or not exists (select from leat_core.republished(r, upto, 1, ids)) then
+            r.next := upto + 1;
+            r.after_id := 0;
+        end if;
     end if;
     r.finished := r.next > r.last;
     r.changed_at := clock_timestamp();
@@ -298,7 +325,7 @@ begin
         update leat.republishes x
         set next = r.next, after_id = r.after_id, messages = r.messages, bytes = r.bytes, copies = r.copies,
             dead = r.dead, unroutable = r.unroutable, gone = r.gone, waiting = r.waiting, superseded = r.superseded, recalled = r.recalled,
-            changed_at = r.changed_at, finished = r.finished
+            newer_messages = r.newer_messages, changed_at = r.changed_at, finished = r.finished
         where x.id = r.id;
         seen := (select s.last_value from leat.position_seq s);
     elsif r.finished and leat_core.is_recall(r) then
@@ -320,7 +347,7 @@ declare
     moved jsonb;
     ahead boolean;
 begin
-    if r.acked_by is not null then -- a message that was acked has been due
+    if r.acked_by is not null and r.newer is distinct from 'include' then -- a message that was acked has been due
         due_ats := null;
     elsif exists (select from leat.channels c where c.id = r.source_id and c.kind = 'queue') then
         moved := leat_core.rescheduled(r.source_id, ids);
@@ -439,7 +466,8 @@ $$;
 -- Returns the next messages to republish, in order. The parameter most limits their number, and the parameter upto is
 -- where the search stops. upto and the result column place are stream offsets if the republish reads by offset, and log
 -- positions otherwise. A row that is not wanted only advances the search. bytes is null where it takes another lookup.
-create function leat_core.republished(r leat.republishes, upto bigint, most integer, ids bigint[])
+-- A recall with in_order passes its page as plan.
+create function leat_core.republished(r leat.republishes, upto bigint, most integer, ids bigint[], plan jsonb default null)
 returns table (place bigint, id bigint, origin bigint, key text, headers jsonb, priority smallint, acked_by text, acked_at timestamptz, bytes integer,
     due_at timestamptz, expires_at timestamptz, wanted boolean)
 language plpgsql stable set plan_cache_mode = force_custom_plan as $$
@@ -467,7 +495,9 @@ begin
         raise exception 'Positions % to % have left the log.', gap.low, gap.high using errcode = 'LE053', detail = gap.high + 1;
     end if;
 
-    if r.acked_by is not null or r.listed is not null then
+    if r.in_order and plan is not null then
+        return query select * from leat_core.planned_page(r, plan);
+    elsif r.acked_by is not null or r.listed is not null then
         return query select * from leat_core.recalled(r, upto, most, ids);
     elsif r.by_offset then
         return query

@@ -32,6 +32,9 @@ type Republish struct {
 	Waiting      int64     // messages that a recall left out, because they wait in the target
 	Superseded   int64     // messages that a recall left out, because it also selects a later run of them
 	Recalled     int64     // other messages that were recalled before; with SkipRecalled they were left out
+
+	Newer         string // what the operator has chosen for NewerMessages: include, skip or ""
+	NewerMessages int64  // in a FIFO queue, the messages that follow a selected one of their key; with include they are among Messages
 }
 
 // RepublishColumns is the SQL select list for a row of leat.republishes, aliased as r. Scan it into Republish.Columns.

@@ -248,7 +248,7 @@ func (m *recallModel) dropHistory() {
 // drawRecall returns a request, and the messages that it selects.
 func (m *recallModel) drawRecall() (req commands.RepublishRequest, selected []*run) {
 	req.Source = pick(m, "billing", "billing", "billing", "billing", "failed", "shipping")
-	req.Target, req.Again, req.SkipRecalled, req.SkipLinks = req.Source, m.random.IntN(8) > 0, pick(m, true, false), pick(m, true, false)
+	req.Target, req.Again, req.SkipRecalled, req.SkipLinks = req.Source, new(m.random.IntN(8) > 0), new(pick(m, true, false)), new(pick(m, true, false))
 	if req.Source == "billing" && m.random.IntN(5) == 0 {
 		req.Target = "trial"
 	}
@@ -294,11 +294,11 @@ func (m *recallModel) plan(req *commands.RepublishRequest, selected []*run) (wan
 			want.waiting++
 		default:
 			if slices.ContainsFunc(m.runs, func(other *run) bool { return other.queue == req.Target && other.isRerun && isLaterRun(other) }) {
-				if want.recalled++; req.SkipRecalled {
+				if want.recalled++; *req.SkipRecalled {
 					continue
 				}
 			}
-			c := plannedCopy{r, req.Target == "billing" && !req.SkipLinks && !m.waitsIn("audit", r.job)}
+			c := plannedCopy{r, req.Target == "billing" && !*req.SkipLinks && !m.waitsIn("audit", r.job)}
 			if want.messages, want.copies, copies = want.messages+1, want.copies+1, append(copies, c); c.toAudit {
 				want.copies++
 			}
@@ -353,8 +353,8 @@ func (m *recallModel) recall(mayOverlap bool) {
 				continue
 			}
 			made++
-			copied := run{queue: req.Target, job: r.job, origin: r.origin, isRerun: req.Again}
-			if req.Again {
+			copied := run{queue: req.Target, job: r.job, origin: r.origin, isRerun: *req.Again}
+			if *req.Again {
 				copied.mark = progress.ID.String()
 			} else {
 				copied.mark = m.markOfCorrection(r.origin)

@@ -83,7 +83,7 @@ func (b books) correct(queue string, id domain.MessageID) domain.MessageID {
 // recall runs a message again in its queue, and returns the copy, which is then in flight.
 func (b books) recall(queue string, id domain.MessageID) domain.MessageID {
 	b.t.Helper()
-	b.ok(b.broker.Republish(b.t.Context(), commands.RepublishRequest{Source: queue, Target: queue, IDs: []domain.MessageID{id}, Again: true}))
+	b.ok(b.broker.Republish(b.t.Context(), commands.RepublishRequest{Source: queue, Target: queue, IDs: []domain.MessageID{id}, Again: new(true), SkipRecalled: new(false)}))
 	return b.take(queue)
 }
 
@@ -426,7 +426,8 @@ func (b books) checkFilters() {
 		{queries.ReconcileFilter{Source: "eu", Match: paid}, verdicts{"matched": 1}},
 		{queries.ReconcileFilter{Source: "eu", Match: inFrance}, verdicts{missing(french): 1}},
 		{queries.ReconcileFilter{Source: "eu", Until: at.Add(-time.Hour)}, verdicts{}},
-		{queries.ReconcileFilter{Source: "journal", Since: at}, verdicts{"underWay in journal": 1}},
+		{queries.ReconcileFilter{Source: "journal", Since: at}, verdicts{missing(entry): 1}},
+		{queries.ReconcileFilter{Source: "journal", Since: at, Within: new(time.Hour)}, verdicts{"underWay in journal": 1}},
 		{queries.ReconcileFilter{Source: "journal", Since: at, Until: at}, verdicts{}},
 		{queries.ReconcileFilter{Source: "journal", Since: at, Within: new(time.Duration)}, verdicts{missing(entry): 1}},
 		{queries.ReconcileFilter{Source: "gone"}, verdicts{"cancelled in gone": int64(storyRounds())}},
@@ -438,11 +439,17 @@ func (b books) checkFilters() {
 }
 
 // An unrelated open transaction can put the reconciliation's cutoff between a handler's ack and the invoice that it
-// publishes in the same transaction. The order then counts as in progress.
+// publishes in the same transaction. The order then counts as in progress. A replication point is judged as of the cutoff too.
 func (b books) checkOpenTransaction() {
 	ctx := b.t.Context()
 	order := b.send("orders")
 	b.take("orders")
+	b.declare("steps", commands.ChannelSpec{Kind: spec.Stream})
+	b.do(`select leat.create_point('steps', 'worker')`)
+	forgotten := b.end("orders", b.send("orders"), "ack")
+	b.send("steps", forgotten)
+	b.send("steps", b.end("orders", b.send("orders"), "ack"))
+	b.do(`select leat.commit_point('steps', 'worker', 0, 0)`)
 	handler, err := b.pool.Begin(ctx)
 	require.NoError(b.t, err)
 	other, err := b.pool.Begin(ctx)
@@ -451,8 +458,9 @@ func (b books) checkOpenTransaction() {
 	b.ok(other.Exec(ctx, `select leat.publish('graves', '1')`))
 	b.ok(handler.Exec(ctx, `select leat.publish('invoices', '1', caused_by => array[$1::bigint])`, order))
 	require.NoError(b.t, handler.Commit(ctx))
+	b.do(`select leat.commit_point('steps', 'worker', 1, 1)`)
 	got, page := b.reconcile(queries.ReconcileFilter{Source: "orders", Target: "invoices", From: domain.Position(order)})
-	require.Equal(b.t, verdicts{"underWay in orders": 1}, got)
+	require.Equal(b.t, verdicts{"underWay in orders": 1, fmt.Sprint("missing ", forgotten): 1, "underWay in steps": 1}, got)
 	require.Equal(b.t, "transaction", page.Behind)
 	require.NoError(b.t, other.Rollback(ctx))
 	require.Equal(b.t, "matched", b.of(order, queries.ReconcileFilter{}))

@@ -24,7 +24,9 @@ const republishColumns = eventstore.RepublishColumns + `, coalesce(r.acked_by, '
        r.skip_recalled is true,
        coalesce(r.waiting, 0),
        coalesce(r.superseded, 0),
-       coalesce(r.recalled, 0)`
+       coalesce(r.recalled, 0),
+       coalesce(r.newer, ''),
+       coalesce(r.newer_messages, 0)`
 
 const republishesSQL = `-- queries.Republishes
 select ` + republishColumns + `
@@ -71,5 +73,5 @@ func (q *Queries) Republish(ctx context.Context, id domain.Position) (eventstore
 
 func scanRepublish(row pgx.CollectableRow) (r eventstore.Republish, err error) {
 	return r, row.Scan(append(r.Columns(), &r.AckedBy, &r.Again, &r.SkipLinks,
-		(*zeronull.Timestamptz)(&r.GoneUntil), &r.SkipRecalled, &r.Waiting, &r.Superseded, &r.Recalled)...)
+		(*zeronull.Timestamptz)(&r.GoneUntil), &r.SkipRecalled, &r.Waiting, &r.Superseded, &r.Recalled, &r.Newer, &r.NewerMessages)...)
 }

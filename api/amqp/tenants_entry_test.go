@@ -107,7 +107,7 @@ func TestMessagesEnterOnlyByRight_Long(t *testing.T) {
 	const (
 		one      = `{"messages":[{"payload":1}]}`
 		steering = `{"messages":[{"payload":1,"headers":{"amqp-keys":["pay"]}}]}`
-		recall   = `{"source":"team.orders","target":"team.orders","again":true`
+		recall   = `{"source":"team.orders","target":"team.orders","again":true,"skipLinks":false,"skipRecalled":false`
 		byKey    = `"amqp":{"vhost":"/","arguments":{"x-dead-letter-exchange":""}}`
 		point    = "/v1/streams/team.own.events/points/p"
 	)

@@ -51,7 +51,7 @@ func ExampleClient_Republish() {
 	billOne("billing-v41")
 	billOne("billing-v42")
 
-	recall := api.RepublishRequest{Source: "bills", Target: "bills", AckedBy: new("billing-v42"), Again: true}
+	recall := api.RepublishRequest{Source: "bills", Target: "bills", AckedBy: new("billing-v42")}
 	_, err = leat.Republish(ctx, recall, nil)
 	check(err)
 	billOne("billing-v43")

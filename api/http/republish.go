@@ -24,6 +24,7 @@ var republishDoc = operation{
 		"but not their times, and they follow the links of the target. The request ends when the whole range is published. If it ends " +
 		"earlier, the new messages stay, and you can resume the republish. Then no message is missed or repeated. " +
 		"With ackedBy, ids, again or skipRecalled it is a recall, which copies no message into a queue in which it still waits. " +
+		"A recall of a queue into itself has again, skipLinks and skipRecalled by default, and in a FIFO queue it may need newer. " +
 		"The user needs the rights read and recover on the source, and publish on the target. Without publish, a queue can still be " +
 		"republished into itself, but the copies follow no links.",
 	bodies: jsonBody[api.RepublishRequest](),
@@ -33,8 +34,16 @@ var republishDoc = operation{
 	},
 }
 
+// republishBody tells the options that a request omits from those that it turns off.
+type republishBody struct {
+	api.RepublishRequest
+	Again        *bool `json:"again"`
+	SkipRecalled *bool `json:"skipRecalled"`
+	SkipLinks    *bool `json:"skipLinks"`
+}
+
 func (s *server) republish(c *call) error {
-	wire := api.RepublishRequest{IDs: new([]domain.MessageID)} // only null makes the pointer nil
+	wire := republishBody{IDs: new([]domain.MessageID)} // only null makes the pointer nil
 	if err := c.decodeBody(&wire); err != nil {
 		return err
 	}
@@ -46,7 +55,10 @@ func (s *server) republish(c *call) error {
 	req := commands.RepublishRequest{
 		Source: wire.Source, Target: wire.Target, Actor: c.actor, From: wire.From, To: wire.To, FromOffset: wire.FromOffset,
 		ToOffset: wire.ToOffset, Rate: wire.Rate, DryRun: wire.DryRun, Wait: time.Duration(wire.Wait),
-		AckedBy: *cmp.Or(wire.AckedBy, new(string)), Again: wire.Again, SkipLinks: skipLinks || wire.SkipLinks, SkipRecalled: wire.SkipRecalled,
+		AckedBy: *cmp.Or(wire.AckedBy, new(string)), Again: wire.Again, SkipLinks: wire.SkipLinks, SkipRecalled: wire.SkipRecalled, Newer: wire.Newer,
+	}
+	if skipLinks {
+		req.SkipLinks = new(true)
 	}
 	switch {
 	case wire.IDs == nil: // many encoders write an empty list as null, which must not select all messages
@@ -70,16 +82,18 @@ func (s *server) republish(c *call) error {
 		}
 		req.Pattern = pattern
 	}
-	warning, err := s.Queries.RepublishWarning(c.ctx(), req.Source, req.Target, req.SkipLinks)
+	warning, err := s.Queries.RepublishWarning(c.ctx(), req.Source, req.Target, isOn(req.SkipLinks))
 	if err != nil {
 		return err
 	}
 	withWarning := func(r eventstore.Republish) api.Republish {
 		republish := republishOf(r)
-		republish.Warning = warning
+		if !r.SkipLinks || r.Source != r.Target { // a recall skips the links by default
+			republish.Warning = warning
+		}
 		return republish
 	}
-	if req.DryRun && (req.AckedBy != "" || req.IDs != nil || req.Again || req.SkipRecalled) {
+	if req.DryRun && (req.AckedBy != "" || req.IDs != nil || isOn(req.Again) || isOn(req.SkipRecalled)) {
 		return s.previewRecall(c, req, cmp.Or(wire.Limit, defaultPreviewLimit), withWarning)
 	}
 	return runWithProgress(c, withWarning, func(progress func(eventstore.Republish)) (eventstore.Republish, error) {
@@ -87,6 +101,8 @@ func (s *server) republish(c *call) error {
 		return s.Commands.Republish(c.ctx(), req)
 	})
 }
+
+func isOn(option *bool) bool { return option != nil && *option }
 
 // The default and the maximum number of messages that the preview of a recall lists.
 const (
@@ -109,7 +125,9 @@ func (s *server) previewRecall(c *call, req commands.RepublishRequest, limit int
 			if m.AckedAt != nil {
 				m.AckedAt = new(m.AckedAt.UTC())
 			}
-			preview.Messages = append(preview.Messages, api.RecalledMessage{MessageID: m.ID, RoutingKey: m.RoutingKey, AckedBy: m.AckedBy, AckedAt: m.AckedAt, Recalled: m.Recalled})
+			preview.Messages = append(preview.Messages, api.RecalledMessage{
+				MessageID: m.ID, RoutingKey: m.RoutingKey, AckedBy: m.AckedBy, AckedAt: m.AckedAt, Recalled: m.Recalled, Newer: m.Newer,
+			})
 		}
 		counting.Go(func() error { return effects.Add(c.scanContext(), ids) })
 		return context.Cause(ctx)
@@ -245,5 +263,6 @@ func republishOf(r eventstore.Republish) api.Republish {
 		Copies: r.Copies, Dead: r.Dead, Unroutable: r.Unroutable, Gone: r.Gone, Done: r.Done, Finished: r.Finished,
 		StartedAt: r.StartedAt.UTC(), ChangedAt: r.ChangedAt.UTC(), AckedBy: r.AckedBy, Again: r.Again, SkipLinks: r.SkipLinks,
 		SkipRecalled: r.SkipRecalled, Waiting: r.Waiting, Superseded: r.Superseded, Recalled: r.Recalled, GoneUntil: goneUntil,
+		Newer: r.Newer, NewerMessages: r.NewerMessages,
 	}
 }

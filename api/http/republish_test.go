@@ -58,6 +58,8 @@ func TestRepublish(t *testing.T) {
 		`{"source":"q","target":"none"}`:                                        "target",
 		`{"source":"q"}`:                                                        "target",
 		`{"source":"q","target":"to","ids":null}`:                               "ids",
+		`{"source":"q","target":"to","newer":"all"}`:                            "newer",
+		`{"source":"q","target":"to","again":"yes"}`:                            "again",
 		`{"source":"q","target":"to","rate":-1}`:                                "rate",
 		`{"source":"q","target":"to","fromOffset":1}`:                           "fromOffset",
 		`{"source":"q","target":"to","from":99999999}`:                          "from",
@@ -81,7 +83,7 @@ func TestRecallByALimitedUser_Long(t *testing.T) {
 	for _, channel := range []string{"team.invoices", "team.invoices", "secret"} {
 		admin.effect(channel, bill, other)
 	}
-	const recall = `{"source":"team.bills","target":"team.bills","ackedBy":"v42@*","again":true`
+	const recall = `{"source":"team.bills","target":"team.bills","ackedBy":"v42@*"`
 	preview := team.republish(recall + `,"dryRun":true}`).Preview
 	require.Equal(t, []api.RecalledMessage{{MessageID: bill, RoutingKey: "ann", AckedBy: "team/v42@a", AckedAt: preview.Messages[0].AckedAt}}, preview.Messages)
 	require.Equal(t, []api.ChannelEffects{{Channel: "team.invoices", Messages: 2}, {Messages: 1}}, preview.Effects)

@@ -136,9 +136,9 @@ def a_recalled_message_is_processed_once_more(s: Stage, _: Broker) -> None:
     assert settled(1) == 1 and "--again" not in worker.err.read_text()
     [keyed] = queue.publish("apply", business=str(order))
     assert settled(2) == 2, "a business key is not the message with that id"
-    assert republish(ids=[order]) == 2 and "--again" in worker.err.read_text()
-    assert republish(ids=[keyed]) == 2 and worker.err.read_text().count("--again") == 2
-    assert [republish(ids=[id], again=True) for id in (order, order, keyed)] == [3, 4, 5]
+    assert republish(ids=[order], again=False) == 2 and "--again" in worker.err.read_text()
+    assert republish(ids=[keyed], again=False) == 2 and worker.err.read_text().count("--again") == 2
+    assert [republish(ids=[id], skipRecalled=False) for id in (order, order, keyed)] == [3, 4, 5]
     model.sql("alter table {0}.leat_inbox owner to current_user; grant insert on {0}.leat_inbox to {0}")
     queue.publish("apply")
     eventually(lambda: "permission denied" in worker.err.read_text())

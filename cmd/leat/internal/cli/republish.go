@@ -37,6 +37,7 @@ type republishFlags struct {
 	ids                      []string
 	reprocess                bool
 	skipRecalled, skipLinks  bool
+	newer                    string
 	limit                    int
 }
 
@@ -46,8 +47,12 @@ func republishStartCommand(c *cli) *cobra.Command {
 		Short: "Republish past messages from the source to the target",
 		Long: "Republish past messages from the source to the target. Without flags, these are all messages up\n" +
 			"to now. The source may be deleted. The target may be the source.\n\n" +
-			"A recall runs again what a faulty consumer has processed: select the messages with --acked-by or --id, look at them\n" +
-			"and their effects with --dry-run, and republish them with --again. Without --again, inboxes skip the copies.\n" +
+			"A recall runs again what a faulty consumer has processed: name its queue as source and target, select the messages\n" +
+			"with --acked-by or --id, and look at them and their effects with --dry-run. Such a recall has --again, --skip-links and\n" +
+			"--skip-recalled by default; --skip-links=false, for example, turns one off. If no consumer has acked or discarded any\n" +
+			"message of --id, the command undoes a purge, and only --skip-links is on by default.\n\n" +
+			"In a FIFO queue, the copies are processed after the newer messages of their keys. If there are any, the recall needs\n" +
+			"--newer. Without it, the command exits with 5 if its copies have overtaken messages that came while it ran.\n\n" +
 			"A recall leaves out what still waits, and waits for room in a queue that evicts. It exits with 5 if a message or a\n" +
 			"part of its period has left the log. Without --since or --from, the period begins where the log does.\n\n" +
 			"An interrupted republish holds back log retention for one day. After that, resuming may fail with events_gone.\n\n" +
@@ -67,7 +72,8 @@ func republishStartCommand(c *cli) *cobra.Command {
   leat republish start orders orders-check --since 24h --until 12h --rate 500
   leat republish start prices prices-copy --from-offset 1000 --key 'eu.#'
   leat republish start bills bills --acked-by 'billing-v42@*' --since 2h --dry-run
-  leat reconcile bills invoices --field missing.messageId | leat republish start bills bills --id - --again --skip-links`,
+  leat republish start parcels parcels --acked-by 'tracking-v7@*' --since 2h --newer include
+  leat reconcile bills invoices --field missing.messageId | leat republish start bills bills --id -`,
 	}
 	f := &republishFlags{}
 	flags := cmd.Flags()
@@ -80,16 +86,17 @@ func republishStartCommand(c *cli) *cobra.Command {
 	flags.StringVarP(&f.routingKey, "key", "k", "", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words")
 	flags.StringVar(&f.ackedBy, "acked-by", "", "only messages that this user or client has acked, where * is any text; times and positions are then those of the acks")
 	flags.StringArrayVar(&f.ids, "id", nil, "only these messages: ids separated by commas, a file with one on each line, or - for stdin (repeatable)")
-	flags.BoolVar(&f.reprocess, "again", false, "mark the copies, so that inboxes process them once more")
-	flags.BoolVar(&f.skipRecalled, "skip-recalled", false, "leave out the messages that an earlier recall with --again has run again")
-	flags.BoolVar(&f.skipLinks, "skip-links", false, "keep the copies in the target, so that they follow none of its links")
+	flags.BoolVar(&f.reprocess, "again", false, "mark the copies, so that inboxes process them once more (default: on for a recall into its own queue)")
+	flags.BoolVar(&f.skipRecalled, "skip-recalled", false, "leave out the messages that an earlier recall has run again (default: on for a recall into its own queue)")
+	flags.BoolVar(&f.skipLinks, "skip-links", false, "keep the copies in the target, so that they follow none of its links (default: on for a recall into its own queue)")
+	flags.StringVar(&f.newer, "newer", "", "in a FIFO queue, what a recall does with the newer messages of the selected keys: include runs them again too, in order, and skip runs only the selection")
 	flags.IntVarP(&f.limit, "limit", "n", 0, "list at most this many messages in the dry run of a recall, up to 100000 (default 1000)")
 	flags.IntVar(&f.rate, "rate", 0, "messages per second (default: no limit)")
 	flags.BoolVar(&f.dryRun, "dry-run", false, "only count the messages, and publish nothing; for a recall, also list them, their effects and the channels that get copies")
 	flags.DurationVar(&f.openTxWait, "wait", 0, "how long to wait for open transactions that have published, at most 1h; then the error names the session (default 5s). Also how long a recall waits for room (default 30s)")
 	location := flags.String("archive", "", "take the messages from this archive, a directory or s3://bucket/prefix, instead of the broker's log")
 	rejectRepeatedFlags(cmd, "from", "to", "from-offset", "to-offset", "since", "until", "key")
-	rejectRepeatedOrEmpty(cmd, "acked-by")
+	rejectRepeatedOrEmpty(cmd, "acked-by", "newer")
 	cmd.RunE = c.withBroker(func(c *call) error {
 		request, err := f.request(cmd, c.args[0], c.args[1])
 		if err != nil {
@@ -114,20 +121,22 @@ func (f *republishFlags) request(cmd *cobra.Command, source, target string) (api
 	if f.fromOffset < 0 || f.toOffset < 0 {
 		return api.RepublishRequest{}, usageErrorf(cmd, "--from-offset and --to-offset must not be negative")
 	}
-	if cmd.Flags().Changed("archive") && (f.ackedBy != "" || f.ids != nil || f.reprocess || f.skipRecalled || f.skipLinks) {
-		return api.RepublishRequest{}, usageErrorf(cmd, "--acked-by, --id, --again, --skip-recalled and --skip-links need the messages in the broker's log, so they do not go with --archive")
+	if cmd.Flags().Changed("archive") && (f.ackedBy != "" || f.ids != nil || f.reprocess || f.skipRecalled || f.skipLinks || f.newer != "") {
+		return api.RepublishRequest{}, usageErrorf(cmd, "--acked-by, --id, --again, --skip-recalled, --skip-links and --newer need the messages in the broker's log, so they do not go with --archive")
 	}
 	if f.limit > 0 && !f.dryRun {
 		return api.RepublishRequest{}, usageErrorf(cmd, "--limit only shortens the list of a --dry-run")
 	}
 	ids, err := readRepublishIDs(cmd, f.ids)
+	given := cmd.Flags().Changed
 	return api.RepublishRequest{
 		Source: source, Target: target, From: domain.Position(f.fromPosition), To: domain.Position(f.toPosition),
 		FromOffset: (*domain.Offset)(flagIfSet(cmd, "from-offset", &f.fromOffset)),
 		ToOffset:   (*domain.Offset)(flagIfSet(cmd, "to-offset", &f.toOffset)),
 		Since:      nilIfZero(f.since.Time), Until: nilIfZero(f.until.Time), Key: flagIfSet(cmd, "key", &f.routingKey), Rate: f.rate, DryRun: f.dryRun,
 		Wait: api.Duration(f.openTxWait), AckedBy: flagIfSet(cmd, "acked-by", &f.ackedBy), IDs: flagIfSet(cmd, "id", &ids), Again: f.reprocess, Limit: f.limit,
-		SkipRecalled: f.skipRecalled, SkipLinks: f.skipLinks,
+		SkipRecalled: f.skipRecalled, SkipLinks: f.skipLinks, Newer: f.newer,
+		Unmarked: given("again") && !f.reprocess, RepeatRecalled: given("skip-recalled") && !f.skipRecalled, FollowLinks: given("skip-links") && !f.skipLinks,
 	}, err
 }
 
@@ -183,15 +192,18 @@ func (c *call) republish(hasBeginning bool, run func(progress func(api.Republish
 	if p := republish.Preview; p != nil && p.Behind != "" {
 		fmt.Fprintln(c.errOut, "leat: the newest effects are not counted:", lagExplanations[p.Behind])
 	}
-	if republish.Recalled > 0 && !republish.SkipRecalled {
-		fmt.Fprintf(c.errOut, "leat: %d of the messages had been recalled before; --skip-recalled leaves those out\n", republish.Recalled)
+	lacksChoice := republish.NewerMessages > 0 && republish.Newer == ""
+	if lacksChoice && republish.ID == 0 {
+		fmt.Fprintln(c.errOut, "leat: the recall needs --newer include, which runs the newer messages again too, in order, or --newer skip, which runs only the selection")
+	} else if lacksChoice {
+		fmt.Fprintln(c.errOut, "leat: newer messages came while the recall ran; to restore the order of their keys, repeat it with --skip-recalled=false --newer include")
 	}
 	c.reportGonePeriod("log", republish.GoneUntil)
 	isRecall := republish.AckedBy != "" || republish.Again || republish.SkipRecalled
 	// Once retention has run, a period without a beginning always lacks a part. That is no failure. While the
 	// log still begins at position 1, retention has dropped nothing, so what is missing is a gap, and that is one.
 	isIncomplete := republish.GoneUntil != nil && (hasBeginning || republish.From == 1)
-	if err == nil && republish.ID != 0 && (republish.Gone > 0 || isRecall && isIncomplete) {
+	if err == nil && republish.ID != 0 && (republish.Gone > 0 || lacksChoice || isRecall && isIncomplete) {
 		return errSomeUnchanged
 	}
 	return err
@@ -207,6 +219,8 @@ func recallPreviewTable(t *table, p *api.RecallPreview) {
 		note := "-"
 		if m.Recalled {
 			note = "recalled before"
+		} else if m.Newer {
+			note = "newer"
 		}
 		t.row(m.MessageID, textOrDash(m.RoutingKey), textOrDash(m.AckedBy), m.AckedAt, note)
 	}
@@ -281,6 +295,11 @@ func republishCountsText(r api.Republish) (text string) {
 		if part.n > 0 {
 			text += fmt.Sprintf(", %d %s", part.n, part.text)
 		}
+	}
+	if r.NewerMessages > 0 && r.Newer == "include" {
+		text += ", including " + pluralize(r.NewerMessages, "newer message") + " of the selected keys"
+	} else if r.NewerMessages > 0 {
+		text += ", behind " + pluralize(r.NewerMessages, "newer message") + " of the selected keys"
 	}
 	if r.SkipLinks {
 		text += ", without following links"
