@@ -30,8 +30,8 @@ type Reconciliation struct {
 
 	Messages  int64             `json:"messages" doc:"messages that were checked; each is in one of the three lists, or in one of the other counts"`
 	Matched   int64             `json:"matched" doc:"they have had their effect"`
-	UnderWay  int64             `json:"underWay" doc:"no effect yet: the message, or one that it led to, is still in a queue or a stream"`
-	Dead      int64             `json:"dead" doc:"no effect: the message, or one that it led to, became a dead letter"`
+	UnderWay  int64             `json:"underWay" doc:"no effect yet: the message, or one that it led to, is still in a queue, or ahead of a replication point of its stream"`
+	Dead      int64             `json:"dead" doc:"no effect: the message, or one that it led to, became a dead letter or was parked"`
 	Expired   int64             `json:"expired" doc:"no effect: it expired"`
 	Cancelled int64             `json:"cancelled" doc:"no effect: it was cancelled, purged, erased while it waited, or deleted with its channel"`
 	Recalled  int64             `json:"recalled,omitempty" doc:"a recall has run it again. Its last run is checked instead: as a message of its own or, if that is outside the period, under its id"`

@@ -1,7 +1,7 @@
 // Package reconcile checks that each message in one channel has caused one in another (docs/guides/reconcile.md).
 //
-// Reading order: reconcile.go, horizon.go, sources.go, walk.go, rules.go, runs.go. The readers of events are in
-// database.go, changes.go and archive.go, and effects.go uses them to count effects.
+// Reading order: reconcile.go, horizon.go, sources.go, walk.go, rules.go, runs.go, points.go. The readers of events are in
+// database.go, changes.go, archive.go and point_events.go, and effects.go uses them to count effects.
 package reconcile
 
 import (
@@ -90,7 +90,7 @@ func Page(ctx context.Context, log *history.Log, bounds Bounds, f Filter) (page 
 	}
 	if err == nil {
 		err = log.Read(ctx, func(v *history.View) error {
-			r := &reconciler{Filter: &f, messageFilter: selects, cursor: c, view: v, bounds: bounds}
+			r := &reconciler{Filter: &f, messageFilter: selects, cursor: c, view: v, bounds: bounds, streams: map[*channelIncarnation]*streamProgress{}}
 			err := r.run(v.ScanContext(ctx))
 			page = r.page
 			return err
@@ -175,6 +175,7 @@ type reconciler struct {
 	view           *history.View
 	tiers          []storageTier // the archive and the live log, in position order
 	targetArrivals []arrival     // the target channel's messages published within this page's positions, in order
+	streams        map[*channelIncarnation]*streamProgress
 	visitedCount   int
 	bounds         Bounds
 	page           Reconciliation

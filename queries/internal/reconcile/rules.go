@@ -26,13 +26,16 @@ const lateEventDistance = 16384
 // target channel. Once effectWalk.propagateResults has run, the last six fields include the results of its descendants.
 type effectNode struct {
 	id, origin         domain.MessageID
+	position           domain.Position // of the event that brought it into its channel
+	offset             domain.Offset   // in a stream
 	channel            *channelIncarnation
 	copyOf             *effectNode // the message that it copies or corrects, if the walk has it
 	state              record.State
 	statePosition      domain.Position // the event that has set the state
 	historyEnd         domain.Position // after this position, the message can have no events except republishes
 	evicted            bool            // a full queue has evicted it
-	deadLettered       bool            // it left its queue as a dead letter, without a user's action
+	deadLettered       bool            // it left its queue as a dead letter, without a user's action, or a replication point has parked it
+	passedByPoints     bool            // it is in a stream, and no replication point has yet to process it
 	recoveredByUser    bool            // a user has redriven or corrected it, or has returned its copy
 	returned           bool            // a user has returned it from an error queue
 	moved              bool            // that return went to a queue that the user has named
@@ -64,7 +67,10 @@ type targetEffect struct {
 }
 
 func effectNodeOf(m *arrival, c *channelIncarnation) effectNode {
-	n := effectNode{id: m.id, origin: m.origin, channel: c, state: stateWaiting, historyEnd: history.Infinity, hasDedupID: m.hasDedupID}
+	n := effectNode{
+		id: m.id, origin: m.origin, position: m.position, offset: m.offset, channel: c,
+		state: stateWaiting, historyEnd: history.Infinity, hasDedupID: m.hasDedupID,
+	}
 	switch {
 	case c.isExchange:
 		n.state = record.Unroutable
@@ -127,6 +133,7 @@ func (n *effectNode) apply(c *stateChange, judged domain.Position) {
 	n.recoveredByUser = n.recoveredByUser || c.reason == "redrive" || c.reason == record.CauseCorrection
 	n.returned = n.returned || c.isReturn
 	n.moved = n.moved || c.isMove
+	n.deadLettered = n.deadLettered || n.state == record.Streamed && c.reason == record.CauseDeadLetter
 	if c.position <= n.statePosition || c.kind == eventstore.MessageRouted && (!n.channel.isExchange || c.reason == record.CauseRepublish) {
 		return
 	}
@@ -182,7 +189,7 @@ func strongerExemption(a, b exemption) exemption {
 }
 
 // ownExemptionRank returns the reason that the message's own state gives for having caused nothing in the target channel:
-// cancelled, dead, expired or still in progress. Being acked, discarded or evicted is not a valid reason.
+// cancelled, dead, expired or still in progress. Being acked, discarded, evicted or passed by all points is not a valid reason.
 func (n *effectNode) ownExemptionRank() exemptionRank {
 	switch {
 	case n.supersededByRecall:
@@ -193,7 +200,7 @@ func (n *effectNode) ownExemptionRank() exemptionRank {
 		return exemptDead
 	case n.state == record.Expired:
 		return exemptExpired
-	case n.state == stateWaiting, n.state == record.Streamed:
+	case n.state == stateWaiting, n.state == record.Streamed && !n.passedByPoints:
 		return exemptInProgress
 	default:
 		return noExemption

@@ -31,6 +31,8 @@ type effectLog interface {
 	eachStateChange(ctx context.Context, c *channelIncarnation, nodes []*effectNode, deliveries bool, visit func(*record.Event)) error
 	// channelOf returns a message's channel. All messages of one channel get the same pointer.
 	channelOf(ctx context.Context, m *arrival) (*channelIncarnation, error)
+	// streamProgress returns where the replication points of a stream stood at the cutoff.
+	streamProgress(ctx context.Context, c *channelIncarnation) (*streamProgress, error)
 	// checkUnchanged returns an error if events or cause-effect pairs may have been removed while they were read.
 	checkUnchanged(ctx context.Context) error
 }
@@ -61,6 +63,7 @@ type arrival struct {
 	atMicros          int64  // Unix microseconds
 	channelName       string // archives identify channels by name
 	channelID         domain.ChannelID
+	offset            domain.Offset // if inStream
 	inStream          bool
 	hasDedupID        bool
 	filterUndecidable bool // the filter cannot be evaluated: the original's headers are no longer in the log
@@ -69,6 +72,9 @@ type arrival struct {
 // eachArrival visits the messages that an event brings into its channel, with their routing keys.
 func eachArrival(e *record.Event, visit func(m arrival, key string)) {
 	m := arrival{position: e.Position, atMicros: e.At.UnixMicro(), channelName: e.Channel, channelID: e.ChannelID, inStream: e.Offset != nil}
+	if m.inStream {
+		m.offset = *e.Offset
+	}
 	if e.Kind == eventstore.MessagePublished && len(e.Data) == 0 && e.RoutingKey == nil { // allocation-free fast path for most events
 		m.id = domain.MessageID(e.Position)
 		m.origin = domain.MessageID(e.Position)
@@ -83,6 +89,9 @@ func eachArrival(e *record.Event, visit func(m arrival, key string)) {
 		m.parent = b.Parent
 		m.origin = b.Origin
 		m.recallPosition = d.Recall
+		if m.inStream {
+			m.offset = *b.Offset
+		}
 		visit(m, b.RoutingKey)
 	}
 }

@@ -90,6 +90,9 @@ func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 	if err := w.readTargetWithdrawals(ctx); err != nil {
 		return err
 	}
+	if err := w.judgeStreams(ctx); err != nil {
+		return err
+	}
 	w.propagateResults()
 	return nil
 }

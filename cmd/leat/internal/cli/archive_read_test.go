@@ -112,7 +112,7 @@ func responses(p *clitest.Process, ids []string, to string, more ...string) map[
 		run(append([]string{"find", "-o", "json", "--since", "2000-01-01T00:00:00Z", "--to", to}, search...)...)
 	}
 	// Record reconciliation results without their as-of time and position, which change as the log grows.
-	for _, question := range [][]string{{"shop", "graves"}, {"orders", "graves", "--pattern", "bob@example.org"}, {"news", "keyed", "--headers", `{"n":1}`}, {"keyed", "graves"}} {
+	for _, question := range [][]string{{"shop", "graves"}, {"orders", "graves", "--pattern", "bob@example.org"}, {"news", "keyed", "--headers", `{"n":1}`}, {"keyed", "graves"}, {"news", "orders"}} {
 		args := slices.Concat([]string{"reconcile", "-o", "json", "--to", to}, question)
 		got := command(p.T.Context(), "", p.Args(append(args, more...)...)...)
 		require.Contains(p.T, []int{exitOK, exitDifferent}, got.Code, got.Errs)
@@ -136,6 +136,8 @@ func TestArchiveAnswersAsTheLog_Long(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	a.tellStory()
+	a.Leat("point", "create", "news", "slow")
+	a.Leat("point", "commit", "news", "slow", "1")
 	ids := a.messageIDs()
 	lines, tables := filepath.Join(a.dir, "lines"), filepath.Join(a.dir, "tables")
 	a.Leat("archive", "--to", tables, "--format", "parquet")

@@ -24,12 +24,14 @@ func reconcileCommand(c *cli) *cobra.Command {
 			"than --within. Dead, cancelled and expired messages, and those still under way, are counted apart.\n" +
 			"Exit code 3: there are differences.\n\n" +
 			"  - A message is finished when it, and all that it has led to, was acked, discarded, dropped by a full queue, or\n" +
-			"    routed by an exchange.\n" +
+			"    routed by an exchange. In a stream, it is finished when each replication point that gets it has moved past it,\n" +
+			"    or retention has trimmed it. With --within, a stream without points keeps it under way until the deadline.\n" +
+			"    A message that a point has parked counts as dead.\n" +
 			"  - An effect that names several messages counts for each of them.\n" +
 			"  - A correction of an effect is no second effect, and neither is a publish that was deduplicated.\n" +
 			"  - An effect that was cancelled, purged or expired before any consumer got it is no second effect. A message\n" +
 			"    that has no other effect is counted as withdrawn.\n" +
-			"  - A message that was republished into its own channel with --again is counted as recalled, and only its last run\n" +
+			"  - A message that a recall has run again in its own channel is counted as recalled, and only its last run\n" +
 			"    is checked. If that run is outside the period, its differences are listed under the recalled message.\n" +
 			"  - A last run without an effect is not missing if an earlier run has an effect with a dedup ID.\n" +
 			"  - A recall's copy of a queue's message in another queue is no new run: its effects add to those of the message.\n" +
