@@ -62,7 +62,7 @@ test('a recall starts only what its form shows, and its plan names every consequ
   await broker.api('PUT', '/v1/links', { source: 'planned', target: 'planned-audit' })
 
   await page.setViewportSize(laptop)
-  await page.goto('/republish?source=planned&target=planned&ackedBy=v42&again=yes&since=2020-12-28T20:48:58Z')
+  await page.goto('/republish?source=planned&target=planned&ackedBy=v42&since=2020-12-28T20:48:58Z')
   const form = page.getByRole('region', { name: 'New republish' })
   const destinations = form.getByRole('table', { name: 'Destinations' }).getByRole('row')
   await expect(form).toContainText(/2 messages .* would be published/)
@@ -98,6 +98,26 @@ test('a recall starts only what its form shows, and its plan names every consequ
   const { messages } = await broker.api('GET', '/v1/queues/planned/messages')
   expect(messages).toMatchObject([{ routingKey: 'bob' }, { routingKey: 'eve' }])
   expect((await broker.api('GET', '/v1/channels/planned-audit')).counts.ready).toBe(0)
+})
+
+test('a recall of a FIFO queue starts only after a choice about newer messages', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/parcels', { mode: 'fifo' })
+  await broker.publish('parcels', { routingKey: 'p1', payload: 'picked up' }, { routingKey: 'p1', payload: 'delivered' })
+  await bill(broker, 'parcels', 'v7', 0)
+  await bill(broker, 'parcels', 'v8', 0)
+  await page.goto('/republish?source=parcels&target=parcels&ackedBy=v7')
+  const form = page.getByRole('region', { name: 'New republish' })
+  const start = page.getByRole('button', { name: 'Start the recall' })
+  await expect(form).toContainText('The copies would be processed after 1 newer message of their keys.')
+  await expect(start).toBeDisabled()
+
+  await form.getByLabel('Newer messages of their keys').selectOption('run them again too, in order')
+  await expect(form).toContainText('That includes 1 newer message of the selected keys.')
+  await start.click()
+  await page.getByRole('dialog').getByRole('button', { name: 'Start the recall' }).click()
+  await expect(page.getByText('2 messages republished.')).toBeVisible()
+  const { messages } = await broker.api('GET', '/v1/queues/parcels/messages?payload=true')
+  expect(messages).toMatchObject([{ payload: 'picked up' }, { payload: 'delivered' }])
 })
 
 test("a channel's reconciliation links to the flows of its differences, and to a recall", async ({ page, broker }) => {

@@ -118,7 +118,7 @@ export function Consumers({ of: channel, holdsFailures }: { of: string; holdsFai
 /** Returns the address of the preview of a recall of what a consumer has acked in the day before it was last seen. */
 function recallOf({ channel, consumer, lastSeen }: Consumer): string {
   const since = new Date(Date.parse(lastSeen) - 86_400_000).toISOString()
-  return address('/republish', { query: { source: channel, target: channel, ackedBy: consumer, since, again: 'yes' } })
+  return address('/republish', { query: { source: channel, target: channel, ackedBy: consumer, since } })
 }
 
 /** Takes the messages from a consumer, or from one of its connections. */

@@ -83,7 +83,7 @@ export default function Reconcile({ channel: { name: source } }: { channel: Sche
             />
             {listed.length > 0 && <Differences of={listed} />}
             {missing.length > 0 && may('recover', source) && (
-              <Link href={address('/republish', { query: { source, target: source, ids: missing.join(','), again: 'yes' } })}>
+              <Link href={address('/republish', { query: { source, target: source, ids: missing.join(',') } })}>
                 Recall the {count(missing.length)} missing
               </Link>
             )}

@@ -13,15 +13,19 @@ import { Note, Page, Response, Section } from '../ui/page'
 import { Table } from '../ui/table'
 import { Ago, ChannelLink, KeyName, MessageLink } from '../ui/value'
 
+const newerChoices = ['include', 'skip'] as const
+
 /** Republishes a channel's past messages, after a dry run that counts them. */
 export default function Republish() {
   const may = useRights()
   const [query] = useSearchParams()
   const fields = Object.fromEntries([...query].filter(([, value]) => value !== '')) // an empty field does not narrow the range
-  const { source, target, since, until, key, rate, ackedBy, ids, again, recalled, links } = fields
+  const { source, target, since, until, key, rate, ackedBy, ids, again, recalled, links, newer } = fields
   const channel = useGet('/v1/channels/{name}', { path: { name: target ?? '' } }, { enabled: !!target })
   const isRecall = !!ackedBy || !!ids || again === 'yes'
   const canKeep = isRecall && channel.data?.kind !== 'exchange' // an exchange keeps no messages
+  const isOwnQueue = isRecall && source === target && channel.data?.kind === 'queue'
+  const keepsOrder = isOwnQueue && channel.data?.mode === 'fifo'
   const request = {
     since,
     until,
@@ -29,9 +33,10 @@ export default function Republish() {
     rate: Number(rate) || undefined,
     ackedBy,
     ids: ids === undefined ? undefined : (ids.match(/\d+/g) ?? []).map(Number),
-    again: again === 'yes' || undefined,
-    skipRecalled: (isRecall && recalled !== 'include') || undefined,
-    skipLinks: (canKeep && links !== 'follow') || undefined,
+    again: again ? again === 'yes' : undefined,
+    skipRecalled: isRecall ? recalled !== 'include' : undefined,
+    skipLinks: canKeep ? links !== 'follow' : undefined,
+    newer: keepsOrder ? newerChoices.find((choice) => choice === newer) : undefined,
   }
   const [times, setTimes] = useState(0) // incremented to renew the preview of the same request
   const plan = source && target && channel.isFetched && <Plan of={{ source, target, ...request }} times={times} />
@@ -54,8 +59,9 @@ export default function Republish() {
               <Filter name="key" label="Routing keys" placeholder="all, or orders.#" />
               <Filter name="rate" label="Rate per second" type="number" placeholder="no limit" />
               <Filter name="again" label="Inboxes">
-                <option value="">skip processed messages</option>
+                <option value="">process them again in a recall</option>
                 <option value="yes">process them again</option>
+                <option value="no">skip processed messages</option>
               </Filter>
               {isRecall && (
                 <Filter name="recalled" label="Messages recalled before">
@@ -67,6 +73,13 @@ export default function Republish() {
                 <Filter name="links" label="Linked channels">
                   <option value="">get no copies</option>
                   <option value="follow">get copies too</option>
+                </Filter>
+              )}
+              {keepsOrder && (
+                <Filter name="newer" label="Newer messages of their keys">
+                  <option value="">not chosen</option>
+                  <option value="include">run them again too, in order</option>
+                  <option value="skip">run only the selection</option>
                 </Filter>
               )}
             </div>
@@ -97,7 +110,8 @@ function Plan({ of: body, times }: { of: Schemas['RepublishRequest']; times: num
             <Summary of={shown} />
             <Command
               allowed={may('recover', body.source)}
-              label={body.again ? 'Start the recall' : 'Start the republish'}
+              label={shown.again ? 'Start the recall' : 'Start the republish'}
+              disabled={lacksChoice(shown)}
               over={shown.messages === 0}
               run={async (progress) => {
                 const previewed = { ...body, to: shown.to } // not what came after the preview
@@ -115,6 +129,9 @@ function Plan({ of: body, times }: { of: Schemas['RepublishRequest']; times: num
   )
 }
 
+/** Reports whether copies overtake newer messages of their FIFO keys, although nobody has chosen that. */
+const lacksChoice = ({ newer, newerMessages }: Schemas['Republish']) => !!newerMessages && !newer
+
 function Summary({ of }: { of: Schemas['Republish'] }) {
   const { source, target, messages, copies } = of
   const reasons = leftOut(of)
@@ -124,6 +141,9 @@ function Summary({ of }: { of: Schemas['Republish'] }) {
         {many(messages, 'message')} ({bytes(of.bytes)}) of {source} would be published into {target}
         {copies !== messages && `, and links would make ${many(copies, 'message')} of them`}.
       </p>
+      {of.newer === 'include' && !!of.newerMessages && (
+        <p>That includes {many(of.newerMessages, 'newer message')} of the selected keys.</p>
+      )}
       {reasons.length > 0 && (
         <ul aria-label="Left out">
           {reasons.map((reason) => (
@@ -156,13 +176,22 @@ function resultOf(done: Schemas['Republish']): ComponentChildren {
   const result = [`${many(done.messages, 'message')} republished.`, ...leftOut(done)].join(' ')
   const held =
     done.dead > 0 ? `${many(done.dead, 'copy was', 'copies were')} dead-lettered at once, behind an open circuit.` : undefined
-  return withWarning(result, held)
+  const overtaken =
+    lacksChoice(done) &&
+    `The copies have overtaken ${many(done.newerMessages ?? 0, 'newer message')} that came meanwhile. ` +
+      'To restore the order, run the selection once more, with the newer messages.'
+  return withWarning(result, [held, overtaken].filter(Boolean).join(' '))
 }
 
 /** The consequences that nobody should overlook. */
-function Warnings({ of: { recalled, skipRecalled, goneUntil, dead, preview, warning } }: { of: Schemas['Republish'] }) {
+function Warnings({ of }: { of: Schemas['Republish'] }) {
+  const { recalled, skipRecalled, goneUntil, dead, preview, warning, newer, newerMessages } = of
   const warnings = [
     warning,
+    newer !== 'include' &&
+      newerMessages &&
+      `The copies would be processed after ${many(newerMessages, 'newer message')} of their keys.` +
+        (newer ? '' : ' Choose above whether to run those again too.'),
     !skipRecalled && recalled && `${many(recalled, 'message was', 'messages were')} recalled before, and would run once more.`,
     goneUntil &&
       `The log lacks a part of the period before ${moment(goneUntil)}. Its messages are neither counted nor republished.`,
@@ -228,6 +257,7 @@ function Preview({ of: { destinations, messages, effects, behind }, total }: { o
           <tr key={m.messageId}>
             <td>
               <MessageLink id={m.messageId} /> {m.recalled && <small>recalled before</small>}
+              {m.newer && <small>newer</small>}
             </td>
             <td>
               <KeyName of={m.routingKey} />
