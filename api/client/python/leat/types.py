@@ -2370,6 +2370,8 @@ class RecalledMessage(TypedDict):
     ackedBy: NotRequired[str]
     """only if the request has ackedBy"""
     messageId: int
+    newer: NotRequired[bool]
+    """it is copied because it follows a selected message of its key"""
     recalled: NotRequired[bool]
     """an earlier recall has run it again"""
     routingKey: str
@@ -2436,7 +2438,7 @@ Reconciliation = TypedDict(
         "behind": "NotRequired[Literal[\"transaction\", \"projection\"]]",
         # no effect: it was cancelled, purged, erased while it waited, or deleted with its channel
         "cancelled": "int",
-        # no effect: the message, or one that it led to, became a dead letter
+        # no effect: the message, or one that it led to, became a dead letter or was parked
         "dead": "int",
         # the period would begin before from, but retention has dropped those events
         "dropped": "bool",
@@ -2464,7 +2466,7 @@ Reconciliation = TypedDict(
         "to": "int",
         # it has stopped in a channel that the user may not read, has too many descendants, or is a copy whose headers have left the log
         "undecided": "int",
-        # no effect yet: the message, or one that it led to, is still in a queue or a stream
+        # no effect yet: the message, or one that it led to, is still in a queue, or ahead of a replication point of its stream
         "underWay": "int",
         # it has had an effect, but that was cancelled or purged, or has expired
         "withdrawn": "NotRequired[int]",
@@ -2618,13 +2620,16 @@ Republish = TypedDict(
         "id": "NotRequired[int]",
         # messages that were republished; for a dry run, messages that would be
         "messages": "int",
+        "newer": "NotRequired[Literal[\"include\", \"skip\"]]",
+        # in a recall of a FIFO queue into itself: other messages, acked or still to be processed, that follow a selected one of their key. With newer: include they are among messages; otherwise the copies overtake them
+        "newerMessages": "NotRequired[int]",
         # only at the end of a dry run with ackedBy, ids, again or skipRecalled
         "preview": "NotRequired[RecallPreview]",
         # messages per second; 0: no limit
         "rate": "int",
         # other messages that an earlier recall has run again. With skipRecalled they were left out; otherwise they are among messages
         "recalled": "NotRequired[int]",
-        # the copies stay in the target and follow none of its links, because the request says so or the user may not publish to it
+        # the copies stay in the target and follow none of its links, as in a recall, or because the user may not publish to it
         "skipLinks": "NotRequired[bool]",
         "skipRecalled": "NotRequired[bool]",
         "source": "str",
@@ -2656,7 +2661,7 @@ RepublishRequest = TypedDict(
     {
         # queues: only messages that this user or client has acked, where * is any text. Positions and times are then those of the acks, and so is the order
         "ackedBy": "NotRequired[str]",
-        # whether to mark the copies with the header leat-recall, so that inboxes process them once more
+        # whether to mark the copies with the header leat-recall, so that inboxes process them once more. Default: true for a recall of a queue into itself, unless no consumer has acked or discarded any of the ids, as after a purge
         "again": "NotRequired[bool]",
         # whether to count the messages only, and publish nothing
         "dryRun": "NotRequired[bool]",
@@ -2670,13 +2675,15 @@ RepublishRequest = TypedDict(
         "key": "NotRequired[str]",
         # how many messages the preview of a dry run lists; default 1000
         "limit": "NotRequired[int]",
+        # for a recall of a FIFO queue into itself; required if the selected keys have newer messages, which the copies would overtake. include: run those again too, in order. skip: run only the selection
+        "newer": "NotRequired[Literal[\"include\", \"skip\"]]",
         # messages per second; default 0: no limit
         "rate": "NotRequired[int]",
         # messages that the channel got at this time or later
         "since": "NotRequired[str]",
-        # whether to keep the copies in the target, so that they follow none of its links
+        # whether to keep the copies in the target, so that they follow none of its links. Default: true for a recall of a queue into itself
         "skipLinks": "NotRequired[bool]",
-        # whether to leave out the messages that an earlier recall with again has run again in the target
+        # whether to leave out the messages that an earlier recall with again has run again in the target. The default is that of again
         "skipRecalled": "NotRequired[bool]",
         # channel that held the messages; it may be deleted
         "source": "str",
