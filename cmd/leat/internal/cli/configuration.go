@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -201,39 +200,14 @@ func configExportCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{Use: "export", Short: "Export the current or a past configuration"}
 	past := addAsOfFlag(cmd)
 	cmd.RunE = c.withBroker(func(c *call) error {
-		present := c.broker
 		past.apply(c)
 		all, err := c.broker.Configuration(c.ctx())
 		if err != nil {
 			return err
 		}
-		if err := c.warnOfDisabledUsers(present, all); err != nil {
-			return err
-		}
 		return c.printConfiguration(all)
 	})
 	return cmd
-}
-
-// warnOfDisabledUsers names the users of an export who have no access today, and would get it from the export.
-func (c *call) warnOfDisabledUsers(present *client.Client, export api.Configuration) error {
-	if len(export.Users) == 0 {
-		return nil
-	}
-	users, err := present.Users(c.ctx())
-	if err != nil {
-		return err
-	}
-	enabled := map[string]bool{}
-	for _, user := range users {
-		enabled[user.Name] = !user.Disabled
-	}
-	for _, name := range slices.Sorted(maps.Keys(export.Users)) {
-		if !enabled[name] {
-			c.warn(name, "this user is disabled or deleted, which an export does not record: applying it where the user is missing creates an enabled one")
-		}
-	}
-	return nil
 }
 
 func configHistoryCommand(c *cli) *cobra.Command {

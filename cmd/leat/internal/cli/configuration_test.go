@@ -2,6 +2,7 @@ package cli
 
 import (
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -62,21 +63,32 @@ func TestBrokerThatStartsAloneGoesBackToItsFile_Long(t *testing.T) {
 	serve("old", "new")
 }
 
-func TestExportWarnsOfDisabledUsers(t *testing.T) {
+func TestConfigurationKeepsUsersDisabled(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.BorrowURL(t)
 	broker := clitest.Serve(t, "--database-url", database)
-	admin, auditor := filepath.Join(t.TempDir(), "admin"), filepath.Join(t.TempDir(), "auditor")
+	admin := filepath.Join(t.TempDir(), "admin")
 	clitest.WriteFile(t, admin, broker.Leat("user", "create", "ann", "--role", "admin", "--token"))
-	clitest.WriteFile(t, auditor, broker.Leat("user", "create", "eve", "--role", "auditor", "--token", "--token-file", admin))
-	broker.Leat("user", "create", "bob", "--token-file", admin)
-	broker.Leat("config", "export", "--token-file", admin)
-	broker.Leat("user", "alter", "bob", "--disabled", "--token-file", admin)
-	const warning = `^warning: bob: this user is disabled.*\n$`
-	require.Regexp(t, warning, broker.Exits(exitOK, "", "config", "export", "--token-file", admin).Errs)
+	leat := func(input string, args ...string) string {
+		got := broker.Exits(exitOK, input, append(args, "--token-file", admin)...)
+		return got.Out + got.Errs
+	}
+	disabledAfter := func(file string) string {
+		leat(file, "config", "apply", "-")
+		require.Contains(t, leat("", "config", "plan", "-o", "json"), `"changes":[]`)
+		return strings.TrimSpace(leat("", "user", "show", "bob", "--field", "disabled"))
+	}
+	require.Equal(t, "false", disabledAfter(`users: {bob: {disabled: false}}`))
+	leat("", "user", "alter", "bob", "--disabled")
+	export := leat("", "config", "export")
 	then := clitest.InDatabase(t, database, `select max(position) from leat.events`)
-	broker.Leat("user", "delete", "bob", "--token-file", admin)
-	require.Regexp(t, warning, broker.Exits(exitOK, "", "config", "export", "--as-of", then, "--token-file", auditor).Errs)
+	require.Contains(t, leat(`users: {bob: {}}`, "config", "apply", "-"), "still disabled")
+	require.Equal(t, "true", disabledAfter(`users: {bob: {role: monitor}}`))
+	require.Equal(t, "false", disabledAfter(`users: {bob: {disabled: false}}`))
+	require.Equal(t, "true", disabledAfter(export))
+	leat("", "user", "delete", "bob")
+	require.Equal(t, export, leat("", "config", "export", "--as-of", then))
+	require.Equal(t, "true", disabledAfter(export))
 }
 
 func TestPlanAndHistoryShowLongValuesInFull(t *testing.T) {
