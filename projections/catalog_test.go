@@ -142,7 +142,9 @@ func TestRebuildKeepsAResetOfAccess_Long(t *testing.T) {
 	exec(t, w.pool, `delete from leat.users`)
 	token := commands.NewSecret()
 	require.NoError(t, failure(w.CreateUser(t.Context(), "leat", commands.UserSpec{Name: "admin", Role: "admin", Token: &token})))
+	exec(t, w.pool, `delete from leat.users; update leat.access set had_users = false`) // as in a database into which an archive was loaded
 	w.rebuild()
+	require.Equal(t, []string{"true"}, w.texts(`select had_users::text from leat.access`))
 	require.Equal(t, []string{"admin", token.ID}, w.texts(`select name from leat.users union all select id from leat.token_secrets`))
 }
 
