@@ -2,7 +2,7 @@
 
 alter table leat.access add column had_users boolean not null default false;
 comment on column leat.access.had_users is 'true from the first user on: requests then need credentials, even if leat.users is empty';
-comment on table leat.users is 'Users of the broker. Until the first one is created, a broker on loopback lets every local program do everything.';
+comment on table leat.users is 'read model: Users of the broker. Until the first one is created, a broker on loopback lets every local program do everything.';
 
 -- Users that were deleted by hand have left their secrets, or their events, which the index events_rare finds.
 update leat.access
