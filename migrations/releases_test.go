@@ -79,18 +79,24 @@ func TestMigrationUsesItsEnumValueAndTheNewFunctions(t *testing.T) {
 
 func TestDependentsFollowTheNewFunctions(t *testing.T) {
 	t.Parallel()
-	pool := setup(t, "create function leat.f(n int) returns table (a int) language sql as 'select n';")
-	do(t, pool, `create function public.mine() returns int begin atomic select a from leat.f(1); end;
-		grant execute on function leat.f to pg_monitor`)
-	const result = "select format('%s %s', public.mine(), has_function_privilege('pg_monitor', 'leat.f'::regproc, 'execute'))"
+	pool := setup(t, "create function leat.ack(n int) returns table (a int) language sql as 'select n';")
+	do(t, pool, `create function public.mine() returns int begin atomic select a from leat.ack(1); end;
+		grant execute on function leat.ack to pg_monitor`)
+	const result = "select format('%s %s', public.mine(), has_function_privilege('pg_monitor', 'leat.ack'::regproc, 'execute'))"
 
-	replace(t, pool, "create function leat.f(n int) returns table (a int) language sql as 'select 2 * n';")
+	replace(t, pool, "create function leat.ack(n int) returns table (a int) language sql as 'select 2 * n';")
 	require.Equal(t, "2 t", text(t, pool, result), "a new body")
-	const wider = "create function leat.f(n int, m int default %d) returns table (b text, a int) language sql as 'select null, m * n';"
+	const wider = "create function leat.ack(n int, m int default %d) returns table (b text, a int) language sql as 'select null, m * n';"
 	replace(t, pool, fmt.Sprintf(wider, 3))
 	require.Equal(t, "3 t", text(t, pool, result), "a new signature")
 	replace(t, pool, fmt.Sprintf(wider, 4))
 	require.Equal(t, "4 t", text(t, pool, result), "the release after that")
+
+	prefix, _, err := migrations.RolePrefix(t.Context(), pool)
+	require.NoError(t, err)
+	require.Equal(t, "{"+prefix+"_broker,"+prefix+"_consumer}", text(t, pool, `select array_agg(r order by r)::text
+		from pg_proc p, unnest('{_broker,_consumer,_publisher}'::text[]) s, concat('`+prefix+`', s) r
+		where p.proname ~ '^ack_[0-9]+$' and has_function_privilege(r, p.oid, 'execute')`), "the roles that may call the old signature")
 }
 
 type writerFunc func(line string)

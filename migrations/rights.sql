@@ -35,6 +35,8 @@ begin
             ('_auditor', '{log_id,settled_position}')
         ) g (role, names)
         join pg_catalog.pg_proc p on p.proname = any (g.names) and p.pronamespace = 'leat'::regnamespace
+            -- An application's object calls a function whose signature has changed through a forwarder, see reattachDependents.
+            or substring(p.proname from '^(.*)_[0-9]+$') = any (g.names) and p.pronamespace = 'leat_core'::regnamespace
         union all
         select to_regrole(prefix || g.role), format('select on leat.%I', c.relname)
         from (values
