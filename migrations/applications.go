@@ -173,6 +173,19 @@ select d.oid, 'pg_extension'::regclass, c.oid, 0, 'pg_authid'::regclass, c.extow
 from changed c, pg_database d
 where d.datname = current_database()`
 
+// copyDefaultPrivilegesSQL returns the statements that let other roles use the login's future objects as they would the
+// superuser's. The login has set these defaults for the superuser if it has acted as that.
+const copyDefaultPrivilegesSQL = `-- migrations.copyDefaultPrivileges
+select array(
+    select format('alter default privileges for role %I %s grant %s on %s to %s %s', $1::text,
+        'in schema ' || nullif(d.defaclnamespace, 0)::regnamespace, a.privilege_type, k.objects,
+        coalesce(nullif(a.grantee, 0)::regrole::text, 'public'), case when a.is_grantable then 'with grant option' end)
+    from pg_default_acl d
+    join (values ('r', 'tables'), ('S', 'sequences'), ('f', 'functions'), ('T', 'types'), ('n', 'schemas')) k (kind, objects)
+        on k.kind = d.defaclobjtype::text
+    cross join aclexplode(d.defaclacl) a
+    where d.defaclrole = session_user::text::regrole and a.grantee not in (d.defaclrole, to_regrole($1::text)))`
+
 const (
 	isApplicationsDatabaseSQL = `-- migrations.isApplicationsDatabase
 select to_regnamespace('leat') is null`
@@ -216,10 +229,13 @@ func handOver(ctx context.Context, pool *pgxpool.Pool, database string, migrated
 
 func handOverStatements(ctx context.Context, conn *pgx.Conn, database string, migrated bool) ([]string, error) {
 	var (
-		names, signatures, memberships []string
-		isApplications                 bool
+		names, signatures, memberships, defaults []string
+		isApplications                           bool
 	)
 	if err := conn.QueryRow(ctx, isApplicationsDatabaseSQL).Scan(&isApplications); err != nil {
+		return nil, err
+	}
+	if err := conn.QueryRow(ctx, copyDefaultPrivilegesSQL, pgsession.ApplicationRole).Scan(&defaults); err != nil {
 		return nil, err
 	}
 	if migrated {
@@ -241,7 +257,7 @@ func handOverStatements(ctx context.Context, conn *pgx.Conn, database string, mi
 	}
 	rows, _ := conn.Query(ctx, handOverSQL, pgsession.ApplicationRole, names, signatures) // CollectRows returns the error
 	statements, err := pgx.CollectRows(rows, pgx.RowTo[string])
-	statements = slices.Concat(statements, []string{handOverExtensionsSQL}, memberships)
+	statements = slices.Concat(statements, []string{handOverExtensionsSQL}, defaults, memberships)
 	switch name := (pgx.Identifier{database}).Sanitize(); {
 	case migrated: // its owner could drop it, and set parameters for Leat's sessions
 		statements = append(statements, "grant create on database "+name+" to "+pgsession.ApplicationRole)

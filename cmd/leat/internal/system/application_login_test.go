@@ -15,7 +15,7 @@ const ownedByApplicationsSQL = `
 select string_agg(coalesce(i.name, i.identity), ' ' order by coalesce(i.name, i.identity))
 from pg_shdepend d
 cross join pg_identify_object(d.classid, d.objid, 0) i
-where d.refobjid = 'leat_application'::regrole and d.deptype = 'o' and i.identity <> 'public'
+where d.refobjid = 'leat_application'::regrole and d.deptype = 'o' and i.identity <> 'public' and d.classid <> 'pg_default_acl'::regclass
   and d.dbid = (select oid from pg_database where datname = current_database())`
 
 // asIn114SQL gives the login the rights that 1.14.0 has given it.
@@ -50,6 +50,7 @@ create function leat.early_count() returns bigint language sql return (select co
 create function shop.audit() returns trigger language plpgsql as 'begin return null; end';
 create trigger audit after insert on leat.vhosts execute function shop.audit();
 create table watermill_orders ("offset" bigserial, uuid text, payload json, metadata json, transaction_id xid8);
+alter default privileges in schema shop grant select on tables to pg_monitor;
 comment on table leat.users is null`
 
 func TestLoginForApplications(t *testing.T) {
@@ -91,6 +92,7 @@ func TestLoginForApplications(t *testing.T) {
 	requireLimited("leat")
 	require.Equal(t, "leat_application", do("leat", `insert into carts default values; table shop.waiting; select leat.early_count(); select shop.who()`))
 	do("leat", `drop extension citext cascade`)
+	require.Equal(t, "t", do("leat", `create table shop.later (); select has_table_privilege('pg_monitor', 'shop.later', 'select')`))
 	do("reports", `alter table sales add id integer`)
 	do("leat", `drop database reports with (force)`)
 	do("leat", `create database reports`)
