@@ -78,7 +78,8 @@ func TestURLForDisplayKeepsTLSSettings(t *testing.T) {
 	t.Setenv("PGSSLMODE", "verify-full")
 	check(address, "sslmode=verify-full&sslrootcert=DIR/.postgresql%2Froot.crt")
 	t.Setenv("PGSSLROOTCERT", "missing.pem")
-	check(address+"?sslmode=verify-ca&sslrootcert=my%20ca.pem", "sslmode=verify-ca&sslrootcert=DIR/my%20ca.pem")
+	t.Setenv("PGSSLMINPROTOCOLVERSION", "TLSv1.3")
+	check(address+"?sslmode=verify-ca&sslrootcert=my%20ca.pem", "ssl_min_protocol_version=TLSv1.3&sslmode=verify-ca&sslrootcert=DIR/my%20ca.pem")
 }
 
 // lines is an io.Writer that sends each written line to the channel.
