@@ -28,7 +28,6 @@ func addDeadLetterSelectionFlags(cmd *cobra.Command) *deadLetterSelectionFlags {
 	flags.BoolVar(&f.all, "all", false, "all dead letters of the queue")
 	flags.BoolVar(&f.withoutRoutingKey, "without-key", false, "only dead letters that have no routing key")
 	f.register(cmd)
-	rejectRepeatedFlags(cmd, "key", "detail", "error-class")
 	rejectRepeatedOrEmpty(cmd, "reason", "before", "after")
 	return f
 }

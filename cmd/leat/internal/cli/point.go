@@ -120,7 +120,6 @@ func pointResetCommand(c *cli) *cobra.Command {
 	}
 	start := addPointStartFlags(cmd, "")
 	cmd.Flags().BoolVar(&start.KeepAhead, "keep-ahead", false, "with --from earliest: move only the partitions that retention has overtaken")
-	rejectRepeatedFlags(cmd, "from", "epoch")
 	cmd.RunE = c.withBroker(func(c *call) error {
 		if start.From == "" {
 			return usageErrorf(cmd, "name the new offset: --from earliest, latest, an offset, or a time")

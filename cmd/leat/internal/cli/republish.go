@@ -95,7 +95,6 @@ func republishStartCommand(c *cli) *cobra.Command {
 	flags.BoolVar(&f.dryRun, "dry-run", false, "only count the messages, and publish nothing; for a recall, also list them, their effects and the channels that get copies")
 	flags.DurationVar(&f.openTxWait, "wait", 0, "how long to wait for open transactions that have published, at most 1h; then the error names the session (default 5s). Also how long a recall waits for room (default 30s)")
 	location := flags.String("archive", "", "take the messages from this archive, a directory or s3://bucket/prefix, instead of the broker's log")
-	rejectRepeatedFlags(cmd, "from", "to", "from-offset", "to-offset", "since", "until", "key")
 	rejectRepeatedOrEmpty(cmd, "acked-by", "newer")
 	cmd.RunE = c.withBroker(func(c *call) error {
 		request, err := f.request(cmd, c.args[0], c.args[1])

@@ -29,7 +29,7 @@ func (s *singleValueFlag) Set(text string) error {
 	return s.Value.Set(text)
 }
 
-// rejectRepeatedFlags makes flags refuse a second value.
+// rejectRepeatedFlags makes flags refuse a second value, also the settings that checkRepeatedFlags exempts.
 func rejectRepeatedFlags(cmd *cobra.Command, names ...string) {
 	for _, name := range names {
 		flag := cmd.Flags().Lookup(name)
