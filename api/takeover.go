@@ -8,12 +8,13 @@ import (
 
 // Takeover is the outcome of a takeover. It lists what a restore had brought back, and this request has removed again.
 type Takeover struct {
-	Archives    []TakeoverArchive  `json:"archives" nullable:"false" doc:"the continuous archives that were compared with the log"`
-	Erased      []domain.MessageID `json:"erased" nullable:"false" doc:"the messages that were erased again"`
-	Schedules   []string           `json:"schedules,omitempty" doc:"schedules that publish an erased message again; delete them, and erase by the header leat-schedule"`
-	Revocations []RevokedAccess    `json:"revocations" nullable:"false" doc:"the access that was taken away again"`
-	NewToken    *TokenFile         `json:"newToken,omitempty" doc:"absent unless no administrator's credentials had remained"`
-	Failures    []string           `json:"failures,omitempty" doc:"what could not be read or done; the database has taken over anyway, and a further request does the rest"`
+	Archives        []TakeoverArchive  `json:"archives" nullable:"false" doc:"the continuous archives that were compared with the log"`
+	NightlyArchives []string           `json:"nightlyArchives,omitempty" doc:"the locations of the nightly archives, which were not compared; repeat their erasures with leat erase --archive"`
+	Erased          []domain.MessageID `json:"erased" nullable:"false" doc:"the messages that were erased again"`
+	Schedules       []string           `json:"schedules,omitempty" doc:"schedules that publish an erased message again; delete them, and erase by the header leat-schedule"`
+	Revocations     []RevokedAccess    `json:"revocations" nullable:"false" doc:"the access that was taken away again"`
+	NewToken        *TokenFile         `json:"newToken,omitempty" doc:"absent unless no administrator's credentials had remained"`
+	Failures        []string           `json:"failures,omitempty" doc:"what could not be read or done; the database has taken over anyway, and a further request does the rest"`
 }
 
 // TakeoverArchive is an archive that a takeover has read.

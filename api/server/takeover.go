@@ -31,6 +31,14 @@ func (b *broker) takeOver(ctx context.Context, actor string, config Config) (api
 	for _, a := range lost.Archives {
 		result.Archives = append(result.Archives, api.TakeoverArchive{Location: a.Location, Until: a.Until.UTC()})
 	}
+	nightly, err := b.store.NightlyArchives(ctx)
+	if err != nil {
+		return result, err
+	}
+	for _, a := range nightly {
+		result.NightlyArchives = append(result.NightlyArchives, a.Location)
+	}
+	result.NightlyArchives = slices.Compact(result.NightlyArchives)
 	result.Schedules = lost.Schedules
 	for _, failure := range lost.Failures {
 		result.Failures = append(result.Failures, "Erased messages and revoked access may be back: "+failure.Error())

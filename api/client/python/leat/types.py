@@ -3366,6 +3366,8 @@ class Takeover(TypedDict):
     """what could not be read or done; the database has taken over anyway, and a further request does the rest"""
     newToken: NotRequired[TokenFile]
     """absent unless no administrator's credentials had remained"""
+    nightlyArchives: NotRequired[list[str] | None]
+    """the locations of the nightly archives, which were not compared; repeat their erasures with leat erase --archive"""
     revocations: list[RevokedAccess]
     """the access that was taken away again"""
     schedules: NotRequired[list[str] | None]

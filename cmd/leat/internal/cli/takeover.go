@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"leat/api"
+	"leat/eventstore/literal"
 )
 
 // takeOver lets the broker's database replace its original, and lists what the broker has erased and revoked again.
@@ -38,6 +39,10 @@ func addTakeoverRows(t *table, result *api.Takeover) {
 		t.row("The broker has read no continuous archive, so it cannot tell what was erased or revoked after a backup.")
 	default:
 		t.row("No erasure or revocation had to be repeated.")
+	}
+	for _, location := range result.NightlyArchives {
+		t.row(fmt.Sprintf("It was not compared with the nightly archive %s. If that is newer than the backup, it cannot be continued:", location))
+		t.row(fmt.Sprintf("  repeat its erasures with leat erase --archive %s, and give it up with leat archive --forget %[1]s", literal.ShellWord(location)))
 	}
 	if n := len(result.Erased); n > 0 {
 		const shown = 20

@@ -258,3 +258,48 @@ func TestTakeoverAcrossBranches_Long(t *testing.T) {
 		require.Equal(t, `"new"`, third.run("peek orders --field payload"))
 	}
 }
+
+// dropLog lets retention drop all events so far. The broker must have no archive to wait for.
+func (b *branch) dropLog() {
+	b.T.Helper()
+	log := &audited{Process: b.Process, pool: b.pool}
+	end := b.sql(`select max(position) from leat.events`)
+	log.closePartition()
+	for b.sql(`select exists (select from leat.log_begin where first_position > `+end+`)`) != "t" {
+		log.dropClosed()
+	}
+}
+
+func TestTakeoverAfterRetention_Long(t *testing.T) {
+	t.Parallel()
+	production := serveBranch(t, dbtest.NewYoung(t), t.TempDir())
+	production.run(`channel declare orders
+		publish orders "Bob" --key bob
+		publish orders "Eve" --key eve`)
+	nightly := t.TempDir()
+	production.run(strings.Repeat("archive --to "+nightly+"\n", 2))
+	backup := production.backUp()
+	production.run("erase --key eve --yes\narchive --forget " + nightly)
+	production.stop()
+
+	// Retention has passed the restore, and kept only the queued messages.
+	restored := production.restore(backup, "off")
+	restored.run("archive --forget " + nightly)
+	restored.dropLog()
+	result, _ := restored.takeOver(exitOK)
+	require.Len(t, result.Erased, 1)
+	require.Equal(t, `"Bob"`, restored.run("peek orders --field payload"))
+
+	// The original has dropped events that none of its archives has.
+	production = serveBranch(t, production.pool, "off")
+	production.run(`publish orders "Cem"`)
+	production.dropLog()
+	require.Zero(t, production.Interrupt())
+	production = serveBranch(t, production.pool, t.TempDir())
+	production.run(`publish orders "Dan"`)
+	production.stop()
+	partial := production.restore(backup, production.archive).exits(exitRefused, "archive --takeover")
+	require.Contains(t, partial.Errs, "no archive has what came between")
+	require.Contains(t, partial.Out, "1 message erased again")
+	require.Contains(t, partial.Out, "leat erase --archive "+nightly)
+}
