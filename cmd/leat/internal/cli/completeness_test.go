@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -70,4 +71,21 @@ func TestExitCodeOfAnAnswerThatWasCut(t *testing.T) {
 		broker.Close()
 		assert.Equal(t, c.want, got.Code, "%s with %s: %s", c.line, c.response, got.Errs)
 	}
+}
+
+// On a busy broker, some transaction may always be open. Only those that hold back earlier events matter.
+func TestReconcileWaitsForEarlierTransactions(t *testing.T) {
+	t.Parallel()
+	var requests atomic.Int32
+	broker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/v1/status" {
+			fmt.Fprintln(w, `{"database":{"now":"2026-03-01T00:00:03Z"}}`)
+			return
+		}
+		fmt.Fprintf(w, `{"behind":"transaction","asOf":"2026-03-01T00:00:0%[1]dZ","messages":%[1]d}`, requests.Add(1))
+	}))
+	defer broker.Close()
+	got := command(t.Context(), "", "reconcile", "q", "r", "--field", "messages", "--url", broker.URL)
+	assert.Equal(t, exitOK, got.Code, got.Errs)
+	assert.Equal(t, "3\n", got.Out)
 }

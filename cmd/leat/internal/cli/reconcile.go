@@ -106,7 +106,7 @@ func (c *call) reconcile(request api.ReconcileRequest) error {
 	defer hide()
 	var total reconcileTotal
 	for more := true; more; more = request.Cursor != "" {
-		page, err := c.broker.Reconcile(c.ctx(), request)
+		page, err := c.reconcilePage(request)
 		hide()
 		if err != nil {
 			return withInterruptionNote(err, "the comparison is incomplete, after "+pluralize(total.Messages, "message"),

@@ -104,9 +104,6 @@ func (o *reconcileOutput) end(total *reconcileTotal) error {
 	if total.Dropped {
 		o.completeness.add(cutByRetention)
 	}
-	if total.Behind != "" {
-		o.completeness.add(cutByBroker)
-	}
 	switch {
 	case o.csv != nil: // the summary says what was not checked
 		if total.Dropped || total.Behind != "" || total.Undecided > 0 {
