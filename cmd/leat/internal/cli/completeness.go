@@ -54,7 +54,7 @@ func (a *completeness) add(reasons ...string) {
 // verdict returns the error with which a command ends, given its own.
 func (a *completeness) verdict(cmd *cobra.Command, err error) error {
 	name := canonicalCommandPath(cmd)
-	if err != nil && !errors.Is(err, errNoMessageFound) || !listsThings(name) && name != "republish start" {
+	if err != nil && !errors.Is(err, errNoMessageFound) || !listsThings(name) && name != "republish start" && name != "tail" {
 		return err
 	}
 	cuts := slices.DeleteFunc(slices.Clone(a.reasons), func(reason string) bool { return isExpectedCut(cmd, reason) })

@@ -43,7 +43,7 @@ func TestAStartInTheTrimmedPartWarns(t *testing.T) {
 			"point create sales new --field next", "point reset sales totals --field next",
 		} {
 			expected := clitest.Result{Out: "2\n", Errs: want}
-			if strings.HasPrefix(command, "peek") && from != "earliest" && want != "" { // a list that lacks a part of its period
+			if !strings.HasPrefix(command, "point") && from != "earliest" && want != "" { // a list that lacks a part of its period
 				expected.Code = exitRefused
 				expected.Errs += "leat: the answer is incomplete\n"
 			}
