@@ -79,12 +79,21 @@ func TestErasureIsPendingUntilTheFilesHaveIt_Long(t *testing.T) {
 	require.NoError(t, s.archive())
 	require.Positive(t, s.drop())
 	s.eraseKey("Ada")
+	// Meanwhile the log withholds only the archived events that the erasure may change.
+	acks, _, err := s.queries.Events(t.Context(), queries.EventsFilter{Kinds: []domain.Kind{eventstore.MessageAcked}, WithArchive: true})
+	require.NoError(t, err)
+	require.Len(t, acks, 1)
+	patience, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	defer cancel()
+	withheld, _, err := s.queries.Events(patience, queries.EventsFilter{RoutingKey: new("Ada"), WithArchive: true})
+	require.Error(t, err)
+	require.Empty(t, withheld)
 	require.ErrorContains(t, s.archiveFrom(forgetful{s.source()}), "the rewrite has failed")
 	finish("Ada")
 
 	// Case: an open transaction keeps the archiver from seeing the erasure's event in the log.
 	s.exec(`select leat_core.declare_channel('other', 'queue', 'fifo', '{}', 'test')`)
-	_, err := s.commands.OpenCircuit(t.Context(), commands.CircuitRequest{Queue: "q", RoutingKey: "Bob"})
+	_, err = s.commands.OpenCircuit(t.Context(), commands.CircuitRequest{Queue: "q", RoutingKey: "Bob"})
 	require.NoError(t, err)
 	require.NoError(t, s.archive())
 	bob := s.id(`select leat.publish('q', '1', 'Bob')`)

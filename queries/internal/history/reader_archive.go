@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 	"leat/eventstore/wire"
@@ -132,11 +133,12 @@ func (r *LogReader) ReadAheadBytes() (bytes int) {
 const archiveIsErasingSQL = `-- queries.archiveIsErasing
 select exists (select from leat.archive_erasures x, leat.archiver a where leat_core.erasure_is_due(x.due_at) and a.damaged = '{}')`
 
-// scanArchive returns the matching events of a bounded part of the archive, and the last position of that part.
+// scanArchive returns the matching events of a bounded part of the archive, and the last position of that part. It fails
+// with errArchiveErasing at an event that a pending erasure may change.
 func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, last domain.Position, err error) {
 	var erasing bool // read before the manifest, which then has the erasures that have left the queue
-	if err := r.log.primary.Pool.QueryRow(ctx, archiveIsErasingSQL).Scan(&erasing); err != nil || erasing {
-		return nil, 0, cmp.Or[error](err, errArchiveErasing)
+	if err := r.log.primary.Pool.QueryRow(ctx, archiveIsErasingSQL).Scan(&erasing); err != nil {
+		return nil, 0, err
 	}
 	f := &r.filter
 	maxBytes := min(r.maxBytes, max(targetChunkBytes, request.PageBytes(ctx)))
@@ -153,7 +155,7 @@ func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, la
 		}
 		return a.Files.Scan(low, high, f.Backwards, f.Since, f.Until, f.Kinds, *cmp.Or(f.RoutingKey, new("")), func(w *wire.Event) (bool, error) {
 			if e := record.FromWire(w); FilterMatches(f, e) {
-				if e.Payload != nil && a.IsErased(domain.MessageID(e.Position)) {
+				if erasing && eventstore.MayBeErased(e.Kind) || e.Payload != nil && a.IsErased(domain.MessageID(e.Position)) {
 					return false, errArchiveErasing
 				}
 				if f.WithoutPayload {
