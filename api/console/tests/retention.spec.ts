@@ -1,7 +1,7 @@
 import { join } from 'node:path'
 import { expect, expectAccessible, test } from './broker'
 
-test('after retention, pages say what they lack, and a period reads on in the archive', async ({ page, own }) => {
+test('after retention, pages say what they lack, and a filter reads on in the archive', async ({ page, own }) => {
   await own.api('PUT', '/v1/channels/orders', {}, 'bob')
   const { seal } = await own.api('POST', '/v1/log/seal')
   await own.sql(`select setval('leat.position_seq', min(high)), leat.make_partitions() from leat.partitions`)
@@ -15,13 +15,12 @@ test('after retention, pages say what they lack, and a period reads on in the ar
 
   for (const path of ['/log?actor=bob', '/channels/orders?tab=history']) {
     await page.goto(own.url + path)
-    await expect(page.getByText('Retention has dropped')).toBeVisible()
-    await page.getByLabel('From', { exact: true }).fill('2020-01-01T00:00')
-    await page.getByRole('button', { name: 'Filter' }).click()
     await expect(page.getByRole('table')).toContainText('bob')
     await expect(page.getByText('Retention has dropped')).toBeHidden()
     await expectAccessible(page)
   }
+  await page.goto(`${own.url}/log`)
+  await expect(page.getByText('Retention has dropped')).toBeVisible()
 
   // Counts outlast their events, but consumers and failures do not.
   const note = page.getByText('Retention has dropped the summaries')

@@ -16,7 +16,7 @@ export default function ChannelHistory({ channel }: { channel: Schemas['Channel'
   const { asOf } = useTime()
   const { cursor, since, until } = Object.fromEntries(query)
   const input = { query: { channel: channel.name, asOf, cursor, since, until } }
-  const history = useGet('/v1/config/history', input, { every: asOf || since || until ? 0 : 30 })
+  const history = useGet('/v1/config/history', input) // no polling: it may search the whole archive
   return (
     <Section title="Configuration history">
       <Filters label="Filter">

@@ -17,8 +17,9 @@ async function search(channel: string, filter: Record<string, string>, signal: A
   const { reason, since, until } = filter
   const events: Event[] = []
   const end = Date.now() + 3000
+  const kept = !since && !until // keeps the search out of the archive
   for (let { cursor } = filter; ;) {
-    const query = { channel, since, until, cursor, kind: 'message.purged', order: 'desc', limit: most }
+    const query = { channel, since, until, kept, cursor, kind: 'message.purged', order: 'desc', limit: most }
     const page = await call('get', '/v1/events', { query }, { signal })
     events.push(...page.events.filter((event) => dataOf(event).reason === reason))
     if (!page.nextCursor || events.length >= most || Date.now() > end) {

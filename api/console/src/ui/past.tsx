@@ -60,10 +60,11 @@ const notable = [
   ...['circuit.opened', 'circuit.closed', 'channel.altered'],
 ].join()
 
-/** Finds an event of a channel. A page of the log can be empty before its end. */
+/** Finds an event of a channel, but not in the archive, which cannot show a queue. A page can be empty before the log's end. */
 async function find(query: { channel: string; since?: string; until?: string; order: string; kind?: string }) {
   for (let cursor: string | undefined; ;) {
-    const { events, nextCursor } = await call('get', '/v1/events', { query: { ...query, limit: 1, payload: false, cursor } })
+    const input = { query: { ...query, kept: true, limit: 1, payload: false, cursor } }
+    const { events, nextCursor } = await call('get', '/v1/events', input)
     if (events[0] || !nextCursor) {
       return events[0]
     }
