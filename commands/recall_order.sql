@@ -64,8 +64,10 @@ $$;
 -- Returns what remains of a recall with in_order, by place: the rows of leat_core.plan_recall, the selected messages that have left the
 -- log, and the newer messages. Those have the verdict newer, and stand for the last run that takes effect. A message is newer if it is
 -- not copied for its own sake, and either follows a message of its key that is still to be copied, or was overtaken by a copy.
-create function leat_core.plan_in_order(r leat.republishes, ids bigint[])
-returns table (place bigint, id bigint, first_run bigint, verdict text, waits_in integer[], acked_by text, acked_at timestamptz)
+--
+-- Once the selection is done, the caller can name the keys that it has copied last. Then only their recent messages are read.
+create function leat_core.plan_in_order(r leat.republishes, ids bigint[], last_keys text[])
+returns table (place bigint, id bigint, first_run bigint, verdict text, waits_in integer[], acked_by text, acked_at timestamptz, key text)
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
 set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
@@ -78,11 +80,13 @@ begin
     r.after_id := 0;
     return query
     with selected as materialized (
-        select m.id, m.origin, coalesce(m.key, '') as key, m.bytes, m.acked_by, m.acked_at from leat_core.republished(r, r.last, null, ids) m where m.wanted
+        select m.id, m.origin, coalesce(m.key, '') as key, m.bytes, m.acked_by, m.acked_at
+        from leat_core.republished(r, r.last, null, ids) m
+        where m.wanted and last_keys is null
     ), planned as materialized (
         select s.*, f.entered as place, f.first_run, p.verdict, p.waits_in
         from selected s
-        full join leat_core.plan_recall(r, ids) p on p.id = s.id -- a full join prevents a nested loop plan
+        full join (select * from leat_core.plan_recall(r, ids) where last_keys is null) p on p.id = s.id -- a full join prevents a nested loop plan
         full join leat_core.first_runs(array(select x.id from selected x)) f on f.id = s.id
     ), copied as materialized ( -- the verdicts of the places that are done have changed since
         select p.id, p.key, p.place, p.first_run
@@ -99,11 +103,12 @@ begin
             select c.*, false as takes_effect, true as is_copied from copied c
             union all
             select k.*, false
-            from leat_core.key_runs(r.source_id, array(select distinct c.key from copied c), greatest((select min(c.place) from copied c), passed)) k
+            from leat_core.key_runs(r.source_id, coalesce(last_keys, array(select distinct c.key from copied c)),
+                greatest((select min(c.place) from copied c), passed)) k
         ) u
         window of_key as (partition by u.key)
     ), newer as (
-        select distinct on (u.place) u.place, u.id, u.first_run
+        select distinct on (u.place) u.place, u.id, u.first_run, u.key
         from runs u
         where u.takes_effect and not u.place_is_copied and (u.place > u.next_copied or u.next_place < u.last_copy)
         order by u.place, u.id desc
@@ -112,14 +117,34 @@ begin
     from (
         select distinct on (a.id) a.*
         from (
-            select p.place, p.id, p.first_run, p.verdict, p.waits_in, p.acked_by, p.acked_at from planned p
+            select p.place, p.id, p.first_run, p.verdict, p.waits_in, p.acked_by, p.acked_at, p.key from planned p
             union all
-            select n.place, n.id, n.first_run, 'newer', null, null, null from newer n
+            select n.place, n.id, n.first_run, 'newer', null, null, null, n.key from newer n
         ) a
         where a.place > passed
         order by a.id, a.verdict is distinct from 'newer'
     ) m
     order by 1, 2;
+end
+$$;
+
+-- Returns the plan of the page that ends a recall with the newer messages: those of the given keys that its copies have overtaken.
+-- It stops the publishers of these keys until the transaction ends, or this page could overtake further messages.
+create function leat_core.plan_last_page(r leat.republishes, queue leat.channels, keys text[], timeout_ms integer) returns jsonb
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    before text := current_setting('lock_timeout');
+begin
+    perform set_config('lock_timeout', timeout_ms || 'ms', true);
+    perform leat_core.take_append_locks(array(
+        select leat_core.append_lock(queue.id, k) from unnest(keys) k
+        union
+        select leat_core.append_lock(queue.id, '') where queue.limit_messages + queue.limit_bytes > 0
+        order by 1), true);
+    perform set_config('lock_timeout', before, true);
+    return (
+        select coalesce(jsonb_object_agg(p.id, jsonb_build_object('place', p.place, 'verdict', p.verdict)), '{}')
+        from leat_core.plan_in_order(r, null, keys) p);
 end
 $$;
 

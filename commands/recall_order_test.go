@@ -2,6 +2,7 @@ package commands_test
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -149,13 +150,26 @@ func TestRecallCatchesUp(t *testing.T) {
 		return commands.ResumeRequest{ID: r.ID}
 	}
 	resume := interrupt(recallOfParcels("v7", commands.NewerInclude))
+	open := begin(t, p.pool, `select leat.publish('parcels', 'b3', 'b')`) // the plan lacks it, but has a later message
 	p.send("parcels", "a3")
-	publish := sync.OnceFunc(func() { p.send("parcels", "b3") })
+	publish := sync.OnceFunc(func() { require.NoError(t, open.Commit(ctx)) })
 	resume.Progress = func(eventstore.Republish) { publish() }
 	done, err := p.ResumeRepublish(ctx, resume)
 	require.NoError(t, err)
 	require.Equal(t, [2]int64{6, 4}, [2]int64{done.Messages, done.NewerMessages})
 	require.Equal(t, "a1 a3 a2 a3 b3 b1 b2 b3", p.drain())
+
+	// This key gets a message before each page, so no round catches up with it.
+	p.track("v11", "parcels", "f-", "f-")
+	hot, sent := recallOfParcels("v11", commands.NewerInclude), 0
+	hot.Rate, hot.Progress = 19, func(r eventstore.Republish) {
+		if !r.Finished {
+			sent++
+			p.send("parcels", fmt.Sprint("f", sent))
+		}
+	}
+	p.republish(hot)
+	require.Regexp(t, fmt.Sprintf(" f%d f%d$", sent-1, sent), p.drain())
 
 	// Without a choice, a resume is refused, and a run counts what it has overtaken.
 	p.track("v9", "parcels", "c1", "d1")

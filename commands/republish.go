@@ -157,7 +157,7 @@ select ` + republishColumns + `,
        p.destinations,
        p.selected,
        p.described
-from leat_core.republish($1::text::leat.republishes, nullif($2, ''), $3, $4, $5, $6, $7, $8, $9, $10) p
+from leat_core.republish($1::text::leat.republishes, nullif($2, ''), $3, $4, $5, $6, $7, $8, $9, $10, $11) p
 cross join lateral unnest(array[p.r]) r`
 
 // maxRepublishIDs is the maximum length of RepublishRequest.IDs. They are stored in one event, and no list in an HTTP
@@ -208,7 +208,7 @@ func (b Broker) Republish(ctx context.Context, req RepublishRequest) (eventstore
 		err = r.awaitOpenTransactions(ctx, req.Until, cmp.Or(req.Wait, eventstore.SettlePatience))
 	}
 	if err == nil {
-		err = r.planRecall(ctx)
+		err = r.planRecall(ctx, nil)
 	}
 	switch {
 	case err != nil:
@@ -243,7 +243,7 @@ func (b Broker) ResumeRepublish(ctx context.Context, req ResumeRequest) (eventst
 	if err != nil {
 		return eventstore.Republish{}, orNotFound(err, domain.NewError(domain.RepublishNotFound, "There is no republish %d.", req.ID))
 	}
-	switch err = r.planRecall(ctx); {
+	switch err = r.planRecall(ctx, nil); {
 	case err != nil:
 	case r.plan.needsChoice(&r.state):
 		err = r.plan.choiceError(". They have come since this recall began, so start it again with your choice: it leaves out what is done")
@@ -355,7 +355,7 @@ func (r *republisher) countForDryRun(ctx context.Context, req *RepublishRequest)
 		planned, size := r.plan.page(&r.state, dryRunPageSize)
 		err := r.withViews(ctx, func() error {
 			return stmt.QueryRow(priority.With(ctx, priority.Scan), r.broker.env.Pool, republishPageSQL,
-				[]any{r.state.rowText, r.actor, size, nil, r.ids, planned, listing, nil, nil, destinations},
+				[]any{r.state.rowText, r.actor, size, nil, r.ids, planned, listing, nil, nil, destinations, nil},
 				append(r.state.scanTargets(), nil, nil, &destinations, &selected, &described)...)
 		})
 		req.Describe -= len(described)
@@ -428,7 +428,7 @@ func (r *republisher) publishPage(ctx context.Context, size int) (int, error) {
 		planned, length := r.plan.page(&r.state, size)
 		err := r.withViews(ctx, func() error {
 			err := stmt.QueryRow(ctx, r.broker.env.Pool, republishPageSQL,
-				[]any{r.state.rowText, r.actor, length, publish.StreamLockTimeout.Milliseconds(), r.ids, planned, nil, r.rest, r.plan.seen, nil},
+				[]any{r.state.rowText, r.actor, length, publish.StreamLockTimeout.Milliseconds(), r.ids, planned, nil, r.rest, r.plan.seen, nil, r.plan.lastKeys},
 				append(next.scanTargets(), &seen, &queued, &added, nil, nil)...)
 			if errors.Is(err, errViewsRebuilding) {
 				begin = time.Now() // nobody can make room during a rebuild

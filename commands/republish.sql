@@ -184,6 +184,7 @@ create function leat_core.republish(
     rest       jsonb default null,    -- for a recall: the destinations of this page and all later ones, if known
     inout seen bigint default null,   -- for a recall: the position up to which plan knows the copies of other recalls
     inout destinations jsonb default null, -- for a recall: what each channel gets, by name; the page adds to it
+    last_keys  text[] default null,   -- makes this the last page, with leat_core.plan_last_page in place of plan
     out queued    jsonb,              -- leat_core.queued_since the old value of seen
     out selected  bigint[],           -- with listing: the ids of the page's messages
     out described jsonb
@@ -229,6 +230,9 @@ begin
     select c.* into entry from leat.channels c where c.id = r.target_id;
     if entry.deleted_at is not null then
         raise exception 'The channel % that was republished into has been deleted.', to_json(entry.name) using errcode = 'LE002', column = 'target';
+    end if;
+    if last_keys is not null then
+        plan := leat_core.plan_last_page(r, entry, last_keys, timeout_ms);
     end if;
     select count(*) as many, count(m.bytes) as kept, count(*) filter (where m.wanted and m.bytes is null) as gone, max(array[m.place, m.id]) as last,
         count(*) filter (where m.verdict = 'superseded') as superseded, count(*) filter (where m.verdict = 'waiting') as waiting,
@@ -306,9 +310,9 @@ begin
     r.superseded := nullif(coalesce(r.superseded, 0) + page.superseded, 0);
     r.recalled := nullif(coalesce(r.recalled, 0) + page.recalled, 0);
     r.newer_messages := nullif(coalesce(r.newer_messages, 0) + page.newer, 0);
-    if r.in_order then -- an empty page ends it, and until then next only shows the progress
+    if r.in_order then -- an empty page ends it too, and until then next only shows the progress
         r.after_id := coalesce(page.last[1], r.after_id);
-        r.next := case when page.many = 0 then r.last + 1 else greatest(r.next, least(r.after_id, r.last)) end;
+        r.next := case when last_keys is not null or page.many = 0 then r.last + 1 else greatest(r.next, least(r.after_id, r.last)) end;
     else
         r.next := coalesce(page.last[1], r.next);
         r.after_id := coalesce(page.last[2], r.after_id);
