@@ -118,7 +118,7 @@ func TestRecallSelects(t *testing.T) {
 }
 
 // A recall of a queue into itself marks its copies, keeps them from linked queues, and runs nothing twice. The undoing of a purge
-// marks nothing, and neither does a republish of a range.
+// does none of that, and neither does a republish of a range.
 func TestRecallDefaults(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -140,7 +140,7 @@ func TestRecallDefaults(t *testing.T) {
 		"acks":       {commands.RepublishRequest{AckedBy: "v42"}, [3]bool{true, true, true}},
 		"ids":        {commands.RepublishRequest{IDs: ids}, [3]bool{true, true, true}},
 		"again":      {commands.RepublishRequest{Again: new(true)}, [3]bool{true, true, true}},
-		"purged":     {commands.RepublishRequest{IDs: ids[1:]}, [3]bool{false, true, false}},
+		"purged":     {req: commands.RepublishRequest{IDs: ids[1:]}},
 		"range":      {},
 		"trial":      {req: commands.RepublishRequest{AckedBy: "v42", Target: "shipping"}},
 		"turned off": {req: commands.RepublishRequest{AckedBy: "v42", Again: new(false), SkipLinks: new(false), SkipRecalled: new(false)}},

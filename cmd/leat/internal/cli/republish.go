@@ -50,7 +50,7 @@ func republishStartCommand(c *cli) *cobra.Command {
 			"A recall runs again what a faulty consumer has processed: name its queue as source and target, select the messages\n" +
 			"with --acked-by or --id, and look at them and their effects with --dry-run. Such a recall has --again, --skip-links and\n" +
 			"--skip-recalled by default; --skip-links=false, for example, turns one off. If no consumer has acked or discarded any\n" +
-			"message of --id, the command undoes a purge, and only --skip-links is on by default.\n\n" +
+			"message of --id, the command undoes a purge, and all three are off by default.\n\n" +
 			"In a FIFO queue, the copies are processed after the newer messages of their keys. If there are any, the recall needs\n" +
 			"--newer. Without it, the command exits with 5 if its copies have overtaken messages that came while it ran.\n\n" +
 			"A recall leaves out what still waits, and waits for room in a queue that evicts. It exits with 5 if a message or a\n" +
@@ -195,7 +195,7 @@ func (c *call) republish(hasBeginning bool, run func(progress func(api.Republish
 	if lacksChoice && republish.ID == 0 {
 		fmt.Fprintln(c.errOut, "leat: the recall needs --newer include, which runs the newer messages again too, in order, or --newer skip, which runs only the selection")
 	} else if lacksChoice {
-		fmt.Fprintln(c.errOut, "leat: newer messages came while the recall ran; to restore the order of their keys, repeat it with --skip-recalled=false --newer include")
+		fmt.Fprintln(c.errOut, "leat: newer messages came while the recall ran; to restore the order of their keys, wait until the copies are processed, and repeat it with --skip-recalled=false --newer include")
 	}
 	c.reportGonePeriod("log", republish.GoneUntil)
 	isRecall := republish.AckedBy != "" || republish.Again || republish.SkipRecalled
