@@ -233,6 +233,6 @@ func (t *reconcileTotal) warnIfIncomplete(w io.Writer, request *api.ReconcileReq
 		fmt.Fprintf(w, "leat: %d of %d messages are not judged: they lead to a channel that you may not read, or beyond a limit\n", t.Undecided, t.Messages)
 	}
 	if t.UnderWay > 0 && request.Within == nil {
-		fmt.Fprintln(w, "leat: messages that are under way, as those in a stream always are, become due only with --within")
+		fmt.Fprintln(w, "leat: messages that wait for a consumer or a replication point are under way, and become due only with --within")
 	}
 }
