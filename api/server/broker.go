@@ -74,14 +74,8 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		store: eventstore.New(pool),
 		views: projections.New(pool, logger),
 	}
-	b.store.Logger = logger
-	b.store.PartitionAge = config.Partition
-	b.store.KeyFile = config.SigningKey
+	b.setUpLog(config)
 	ready := b.setUpDiskMonitor(config, private)
-	b.retention = &eventstore.Retention{
-		Store: b.store, Age: config.Retention, Sealed: config.Seal > 0, SealsExpired: config.Seal == 0 && !config.NoSeal,
-		Archived: config.Archived, StatsAge: config.StatsRetention,
-	}
 	id := newBrokerID()
 	b.id = id
 	b.notifier = eventstore.NewNotifier(eventstore.NotifierConfig{URL: config.DirectURL, Broker: id, Logger: logger})
@@ -147,6 +141,17 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	b.httpServer = b.newServer(telemetry.traceMiddleware(b.api))
 	b.httpServer.BaseContext = func(net.Listener) context.Context { return work }
 	return b
+}
+
+// setUpLog configures the event log and its retention.
+func (b *broker) setUpLog(config Config) {
+	b.store.Logger = b.logger
+	b.store.PartitionAge = config.Partition
+	b.store.KeyFile = config.SigningKey
+	b.retention = &eventstore.Retention{
+		Store: b.store, Age: config.Retention, Sealed: config.Seal > 0, SealsExpired: config.Seal == 0 && !config.NoSeal,
+		Archived: config.Archived, StatsAge: config.StatsRetention,
+	}
 }
 
 // setUpStreams sets up the replication points, the hub that serves subscribers, and the WAL tail that feeds it.
