@@ -65,7 +65,10 @@ func Run(ctx context.Context, log NightlyLog, location string, format Format, pr
 		}
 		n.Added, err = writeLocked(ctx, m, log, dir, progress, func() (int, error) { return n.eraseAndArchive(ctx, m, dir, format, progress) })
 		if err != nil && !layout.IsDamage(err) {
-			return errors.Join(err, n.reportSaved(ctx, dir))
+			if ctx.Err() == nil {
+				err = errors.Join(err, n.reportSaved(ctx, dir))
+			}
+			return err
 		}
 		return errors.Join(err, n.finish(ctx, m, dir, guard.sparedFile))
 	})
@@ -139,7 +142,7 @@ func (n *nightlyRun) report(ctx context.Context, m *layout.Manifest) error {
 
 // reportSaved reports the archive as it is stored. After an error, the run's own manifest may list a file too many.
 func (n *nightlyRun) reportSaved(ctx context.Context, dir storage.Store) error {
-	if n.id == "" || ctx.Err() != nil {
+	if n.id == "" {
 		return nil
 	}
 	m, err := layout.ReadManifest(dir)
