@@ -64,7 +64,9 @@ class Network:
                 except OSError:  # the broker is restarting
                     client.close()
                 else:
-                    self.connections.append(Connection(self, client, broker, f"{self.seed}/{n}"))
+                    connection = Connection(self, client, broker)
+                    self.connections.append(connection)  # before any data passes, so that no cut misses it
+                    connection.start(f"{self.seed}/{n}")
 
     def heal(self) -> None:
         """Ends the faults, and waits for the data that is on its way."""
@@ -91,9 +93,12 @@ class Network:
 
 
 class Connection:
-    def __init__(self, network: Network, client: socket.socket, broker: socket.socket, seed: str) -> None:
+    def __init__(self, network: Network, client: socket.socket, broker: socket.socket) -> None:
         self.network, self.ends = network, (client, broker)
         self.websocket = self.may_cut = self.loses_response = self.forgotten = False
+
+    def start(self, seed: str) -> None:
+        client, broker = self.ends
         for source, target, way in (client, broker, "up"), (broker, client, "down"):
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             Thread(target=self._relay, args=[source, target, random.Random(f"{seed}/{way}")], daemon=True).start()
