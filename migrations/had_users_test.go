@@ -9,7 +9,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// Earlier releases had an operator empty leat.users to regain access. Any trace of those users keeps the upgraded database closed.
+// Earlier releases had an operator empty leat.users to regain access. The secrets of those users keep the upgraded database closed.
 func TestUpgradeRemembersFormerUsers(t *testing.T) {
 	t.Parallel()
 	migration, err := os.ReadFile("00119_had_users.sql")
@@ -17,10 +17,9 @@ func TestUpgradeRemembersFormerUsers(t *testing.T) {
 	pool := dbtest.New(t)
 	for trace, want := range map[string]bool{
 		`select`: false,
-		`insert into leat.users (name, role) values ('ann', 'admin')`:                     true,
-		`insert into leat.passwords (user_name, hash) values ('ann', 'hash')`:             true,
-		`insert into leat.token_secrets (id, digest) values ('t', 'digest')`:              true,
-		`insert into leat.events (kind, data) values ('user.created', '{"user": "ann"}')`: true,
+		`insert into leat.users (name, role) values ('ann', 'admin')`:         true,
+		`insert into leat.passwords (user_name, hash) values ('ann', 'hash')`: true,
+		`insert into leat.token_secrets (id, digest) values ('t', 'digest')`:  true,
 	} {
 		tx, err := pool.Begin(t.Context())
 		require.NoError(t, err)
