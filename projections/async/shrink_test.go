@@ -34,6 +34,7 @@ var (
 		"channels":           "a deleted channel keeps its row, because seals, archives and kept events name it",
 		"epochs":             "one row for each stream and restore tells returning readers what they have lost",
 		"mirror_checkpoints": "one row for each target lets a later mirror resume",
+		"repeated_events":    "one row for each change of access that a restore has lost, so that a later takeover does not repeat it",
 		"spent_versions":     "one row for each erased or lost key, so that its versions never repeat",
 		"stream_keys":        "a key keeps its last version after its messages are trimmed, so that versions never repeat",
 		"stream_producers":   "a producer may repeat its last request at any time",

@@ -44,6 +44,7 @@ var ownLists = map[string]string{
 
 	"token.revoked user.altered user.created user.deleted user.logged_out vhost.declared vhost.deleted": "what a takeover repeats",
 	"token.revoked user.altered user.deleted vhost.declared vhost.deleted":                              "what is archived at once for that",
+	"token.created token.revoked user.altered user.deleted user.logged_in":                              "what shows that there were users, if a gap has taken their creation",
 }
 
 // Every list of event kinds that is hard-coded in the module's Go and SQL agrees with Table.
