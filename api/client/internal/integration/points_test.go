@@ -65,10 +65,11 @@ func TestSubscribeAfterLateConnection(t *testing.T) {
 	}()
 	member := <-members
 
-	late, cut := context.WithCancel(ctx)
-	err = c.Subscribe(late, "s", client.SubscribeConfig{Point: "p", Member: member, OnSubscribed: func(api.SubscribedFrame) { cut() }},
-		func(context.Context, client.Message) error { return nil })
-	require.NoError(t, err)
+	// The late connection stays open until the subscription has taken the point back.
+	late, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	err = c.Subscribe(late, "s", client.SubscribeConfig{Point: "p", Member: member}, func(context.Context, client.Message) error { return nil })
+	require.ErrorContains(t, err, "point_taken")
 	require.Equal(t, member, <-members, "it has connected again")
 	_, err = c.Publish(ctx, "s", api.Message{Payload: []byte("1")})
 	require.NoError(t, err)
