@@ -98,7 +98,8 @@ func (l *liveEffectLog) streamProgress(ctx context.Context, c *channelIncarnatio
 			p       pointProgress
 			changed bool
 		)
-		if err = row.Scan(&name, &p.match, &changed, &p.next, &s.firstOffset); changed {
+		err = row.Scan(&name, &p.match, &changed, &p.next, &s.firstOffset)
+		if changed {
 			clear(p.next)
 			sought[name] = allPartitions(&p)
 		}
