@@ -84,8 +84,14 @@ func (a *audited) checkRangeIsAcceptedBack(search string) {
 	a.T.Helper()
 	find := func(flags string) api.Found {
 		got := clitest.Command(a.T.Context(), "", a.Args(strings.Fields("find -o json "+search+flags)...)...)
-		require.Contains(a.T, []int{exitOK, exitNoResult, exitRefused}, got.Code, "%s%s: %s", search, flags, got.Errs)
-		return clitest.Decode[api.Found](a.T, []byte(got.Out))
+		found := clitest.Decode[api.Found](a.T, []byte(got.Out))
+		namesStart := strings.Contains(search+flags, "--since") || strings.Contains(search+flags, "--from")
+		want := exitCodeIf(len(found.Omitted) > 0 && namesStart)
+		if want == exitOK && len(found.Messages) == 0 {
+			want = exitNoResult
+		}
+		require.Equal(a.T, want, got.Code, "%s%s: %s", search, flags, got.Errs)
+		return found
 	}
 	first := find("")
 	search = regexp.MustCompile(` --to \d+`).ReplaceAllString(search, "")
