@@ -206,13 +206,18 @@ func (t *torture) holdTransaction(r *rand.Rand) {
 func (t *torture) rebuild(r *rand.Rand) {
 	t.waitingRebuilds.Add(1)
 	defer t.waitingRebuilds.Add(-1)
-	for began := time.Now(); t.Context().Err() == nil; pauseFor(t.Context(), aWhile(r)/4) {
-		err := t.stalledRebuild(r)
-		if err == nil {
+	// The attempts share one deadline. A rebuild first reads the log, which keeps growing, so on a slow machine an attempt
+	// that was abandoned for its duration would only be followed by a longer one.
+	ctx, cancel := context.WithTimeout(t.Context(), 2*timeout)
+	defer cancel()
+	for {
+		err := t.stalledRebuild(ctx, r)
+		if err == nil || t.Context().Err() != nil {
 			return
 		}
 		t.note("no stalled rebuild: " + err.Error())
-		if time.Since(began) > 2*timeout {
+		pauseFor(ctx, aWhile(r)/4)
+		if ctx.Err() != nil {
 			t.violation(0, "a rebuild is refused for ever: %v", err)
 			return
 		}
@@ -223,8 +228,9 @@ func (t *torture) rebuild(r *rand.Rand) {
 // while one is open, and on a slow machine they would follow one another without a gap.
 func (t *torture) mayHoldViews() bool { return t.waitingRebuilds.Load() == 0 }
 
-// stalledRebuild holds the lock under which the emptied views are filled again.
-func (t *torture) stalledRebuild(r *rand.Rand) error {
+// stalledRebuild holds the lock under which the emptied views are filled again. If the rebuild does not end soon after
+// that, its caller goes away, and the brokers have to finish it.
+func (t *torture) stalledRebuild(ctx context.Context, r *rand.Rand) error {
 	emptied := false
 	defer func() {
 		if emptied { // the caller may have to try again
@@ -233,16 +239,18 @@ func (t *torture) stalledRebuild(r *rand.Rand) error {
 	}()
 	var running sync.WaitGroup
 	defer running.Wait()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*callWithin)
-	defer cancel()
+	calling, leave := context.WithCancel(ctx)
+	defer time.AfterFunc(callWithin, leave)
 	return pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, `select pg_advisory_xact_lock(leat_core.lock_class('views'), 1)`); err != nil {
-			return err
+		if _, err := tx.Exec(ctx, `
+			set local idle_in_transaction_session_timeout = 0;
+			select pg_advisory_xact_lock(leat_core.lock_class('views'), 1)`); err != nil {
+			return fmt.Errorf("take the lock of the views: %w", err)
 		}
 		ended := make(chan error, 1)
 		c := t.any(r)
 		running.Go(func() {
-			result, err := within(t.Context(), 2*callWithin, func(ctx context.Context) (api.RebuildResult, error) { return c.Rebuild(ctx, callWithin/2) })
+			result, err := c.Rebuild(calling, callWithin/2)
 			t.note(fmt.Sprintf("rebuilt %d messages, error: %v", result.Messages, err))
 			ended <- err
 		})
@@ -252,7 +260,7 @@ func (t *torture) stalledRebuild(r *rand.Rand) error {
 				return fmt.Errorf("the rebuild has ended early: %w", cmp.Or(<-ended, errors.New("it has succeeded")))
 			}
 			if err := t.pool.QueryRow(ctx, `select exists (select from leat.views_alive)`).Scan(&alive); err != nil {
-				return err
+				return fmt.Errorf("wait until the views are empty: %w", err)
 			}
 		}
 		// Long transactions have to meet the empty views too, and their refilling.
