@@ -7,6 +7,7 @@ import { address, call, type Schemas } from './api'
 import { queries, useGet } from './live'
 import { LogIn } from './log_in'
 import { Session, someChannel, useRights } from './rights'
+import { Dialogs } from './ui/dialog'
 import { lazy } from './ui/lazy'
 import { LogLabel } from './ui/log_label'
 import { Loading, Page, Refused } from './ui/page'
@@ -53,7 +54,9 @@ export function App() {
   return (
     <QueryClientProvider client={queries}>
       <Router hook={useEncodedLocation} searchHook={useEncodedSearch}>
-        <Door />
+        <Dialogs>
+          <Door />
+        </Dialogs>
       </Router>
     </QueryClientProvider>
   )

@@ -1,4 +1,3 @@
-import { useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { count, many } from '../format'
@@ -133,13 +132,12 @@ function Kinds({ of }: { of: Schemas['CircuitCounts'] }) {
 
 function Open({ queue = '', routingKey = '' }: { queue?: string; routingKey?: string }) {
   const may = useRights()
-  const [name, setName] = useState(queue)
-  const [key, setKey] = useState(routingKey)
   return (
     <Command
       allowed={may('recover', queue || someChannel)}
       label="Open a circuit"
-      run={async () => {
+      fields={{ name: queue, key: routingKey }}
+      run={async ({ values: { name, key } }) => {
         const { changed, messages } = await call('post', '/v1/queues/{name}/circuits/open', {
           path: { name },
           query: { routingKey: key },
@@ -149,16 +147,20 @@ function Open({ queue = '', routingKey = '' }: { queue?: string; routingKey?: st
           : 'It was open before.'
       }}
     >
-      <p>
-        All waiting and new messages of a routing key go to the dead letters, until you close the circuit. Other keys go on. Use
-        it to hold back a customer while you look for a fault.
-      </p>
-      <Field name="Queue" hint="A FIFO queue.">
-        <ChannelInput required kind="queue" value={name} onInput={setName} />
-      </Field>
-      <Field name="Routing key" hint="If it is empty, this holds back the messages without a key.">
-        <input value={key} onInput={(e) => setKey(e.currentTarget.value)} />
-      </Field>
+      {({ values, set, field }) => (
+        <>
+          <p>
+            All waiting and new messages of a routing key go to the dead letters, until you close the circuit. Other keys go on.
+            Use it to hold back a customer while you look for a fault.
+          </p>
+          <Field name="Queue" hint="A FIFO queue.">
+            <ChannelInput required kind="queue" value={values.name} onInput={(name) => set({ name })} />
+          </Field>
+          <Field name="Routing key" hint="If it is empty, this holds back the messages without a key.">
+            <input {...field('key')} />
+          </Field>
+        </>
+      )}
     </Command>
   )
 }

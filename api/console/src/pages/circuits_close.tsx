@@ -1,4 +1,3 @@
-import { useState } from 'preact/hooks'
 import { call, type Schemas } from '../api'
 import { count, many } from '../format'
 import { Command } from '../ui/command'
@@ -82,7 +81,6 @@ interface CloseProps {
 
 /** Closes the selected circuits, or all of a queue. */
 export function Close({ allowed, circuits, allOf, partial, done }: CloseProps) {
-  const [recover, setRecover] = useState(true)
   const skipped = totalOf(circuits, 'skipped')
   const some = circuits.length === 1 ? 'a circuit' : `${circuits.length} circuits`
   return (
@@ -92,7 +90,8 @@ export function Close({ allowed, circuits, allOf, partial, done }: CloseProps) {
       title={allOf ? `Close all circuits of ${allOf}` : `Close ${some}`}
       disabled={circuits.length === 0}
       stoppable
-      run={async (progress, signal, shown) => {
+      fields={{ recover: true }}
+      run={async ({ values: { recover }, progress, signal, shown }) => {
         const body = closingOf(recover, shown)
         const sum: Counts = { closed: 0, busy: 0, messages: 0, expired: 0, skipped: 0, remaining: 0 }
         let warning: string | undefined
@@ -107,29 +106,33 @@ export function Close({ allowed, circuits, allOf, partial, done }: CloseProps) {
         return resultOf({ ...sum, warning })
       }}
     >
-      <p>
-        New messages of {partial && 'more than '}
-        {many(circuits.length, 'routing key')} will be delivered again.
-        {allOf && ' This includes circuits that were opened by hand.'}
-        {partial && ` The numbers below cover only the first ${count(circuits.length)}.`}
-      </p>
-      {circuits.some(({ probeAt }) => probeAt) && (
-        <p>Waiting is usually enough: a circuit closes by itself when its next probe succeeds.</p>
-      )}
-      <label>
-        <input type="checkbox" checked={recover} onChange={(e) => setRecover(e.currentTarget.checked)} /> Recover the{' '}
-        {many(blockedBy(circuits), 'dead letter')} behind them first, in order
-      </label>
-      {skipped > 0 && (
-        <p>
-          {many(skipped, 'skipped dead letter stays', 'skipped dead letters stay')}, because newer messages may have replaced
-          them.
-        </p>
-      )}
-      {recover ? (
-        <Expiries of={circuits} partial={partial} />
-      ) : (
-        <Note kind="warn">Newer messages will overtake the dead letters.</Note>
+      {({ values: { recover }, box }) => (
+        <>
+          <p>
+            New messages of {partial && 'more than '}
+            {many(circuits.length, 'routing key')} will be delivered again.
+            {allOf && ' This includes circuits that were opened by hand.'}
+            {partial && ` The numbers below cover only the first ${count(circuits.length)}.`}
+          </p>
+          {circuits.some(({ probeAt }) => probeAt) && (
+            <p>Waiting is usually enough: a circuit closes by itself when its next probe succeeds.</p>
+          )}
+          <label>
+            <input type="checkbox" {...box('recover')} /> Recover the {many(blockedBy(circuits), 'dead letter')} behind them
+            first, in order
+          </label>
+          {skipped > 0 && (
+            <p>
+              {many(skipped, 'skipped dead letter stays', 'skipped dead letters stay')}, because newer messages may have replaced
+              them.
+            </p>
+          )}
+          {recover ? (
+            <Expiries of={circuits} partial={partial} />
+          ) : (
+            <Note kind="warn">Newer messages will overtake the dead letters.</Note>
+          )}
+        </>
       )}
     </Command>
   )

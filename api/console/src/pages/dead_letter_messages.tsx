@@ -146,38 +146,28 @@ function Row({ of, why, select }: { of: DeadLetter; why: boolean; select?: VNode
   )
 }
 
-type Picked = Selection & { picked: DeadLetter[]; done: () => void; label?: string; over?: boolean }
+type Picked = Selection & { picked: DeadLetter[]; done: () => void; label?: string }
 
 const asBefore = 'dead letters as before'
 
 /** Sends dead letters back to their queue, or to another channel. */
-export function Recover({
-  queue,
-  chosen,
-  counted,
-  picked,
-  done,
-  label,
-  over,
-  listsSkipped,
-}: Picked & { listsSkipped?: boolean }) {
+export function Recover({ queue, chosen, counted, picked, done, label, listsSkipped }: Picked & { listsSkipped?: boolean }) {
   const may = useRights()
-  const [to, setTo] = useState('')
-  const [close, setClose] = useState(true)
   const { data } = useGet('/v1/dead-letters', counted)
   const { stopped } = useStopped(queue, chosen, picked)
   const circuits = stopped.length === 1 ? 'the circuit of their routing key' : `the circuits of ${stopped.length} routing keys`
   // Selected messages can be redriven to another channel without closing their circuits.
-  const toClose = to ? picked.length === 0 : close
+  const closes = (to: string, close: boolean) => (to ? picked.length === 0 : close)
   return (
     <Command
       allowed={may('recover', queue)}
       label={label ?? (picked.length > 0 ? `Recover ${picked.length} selected` : 'Recover all')}
       title={`Recover dead letters of ${queue}`}
-      over={over}
       disabled={data?.messages === 0}
       stoppable
-      run={async (progress, signal, shown) => {
+      fields={{ to: '', close: true }}
+      run={async ({ values: { to, close }, progress, signal, shown }) => {
+        const toClose = closes(to, close)
         let expired = 0
         let recovered = 0 // messages recovered by closing circuits
         let more = 0
@@ -219,45 +209,51 @@ export function Recover({
         }
       }}
     >
-      <p>
-        <HowMany picked={picked} counted={counted} />{' '}
-        {to ? `will become new messages of ${to}.` : 'will be delivered again, before newer messages of the same routing key.'}
-      </p>
-      <AwaitStopped queue={queue} chosen={chosen} picked={picked} />
-      {may('publish', someChannel) && (
-        <Field name="Target channel" hint="Leave it empty to send them back to where they came from.">
-          <ChannelInput value={to} placeholder={`back to ${queue}`} onInput={setTo} />
-        </Field>
-      )}
-      {stopped.length > 0 && !to && (
-        <label>
-          <input type="checkbox" checked={close} onChange={(e) => setClose(e.currentTarget.checked)} /> Close {circuits}
-          <br />
-          <small>
-            Then all {many(blockedBy(stopped), 'dead letter')} behind them are recovered, in order, whatever their reason.
-            Otherwise{' '}
-            {picked.length > 0
-              ? 'only the selected messages pass. Earlier ones may then be delivered after them.'
-              : 'they stay dead letters for now.'}
-          </small>
-        </label>
-      )}
-      {toClose && !to && <Expiries of={stopped} />}
-      {!to && (picked.length > 0 ? picked.some(isSkipped) : listsSkipped || totalOf(stopped, 'skipped') > 0) && (
-        <Note kind="warn">
-          Skipped dead letters in this selection come back too. Their keys have gone on without them, so an old message may
-          overwrite what a newer one has done.
-        </Note>
-      )}
-      {stopped.length > 0 && to && toClose && (
-        <Note kind="warn">This closes {circuits}. Newer messages will overtake the dead letters that you leave.</Note>
+      {({ values: { to, close }, set, box }) => (
+        <>
+          <p>
+            <HowMany picked={picked} counted={counted} />{' '}
+            {to
+              ? `will become new messages of ${to}.`
+              : 'will be delivered again, before newer messages of the same routing key.'}
+          </p>
+          <AwaitStopped queue={queue} chosen={chosen} picked={picked} />
+          {may('publish', someChannel) && (
+            <Field name="Target channel" hint="Leave it empty to send them back to where they came from.">
+              <ChannelInput value={to} placeholder={`back to ${queue}`} onInput={(to) => set({ to })} />
+            </Field>
+          )}
+          {stopped.length > 0 && !to && (
+            <label>
+              <input type="checkbox" {...box('close')} /> Close {circuits}
+              <br />
+              <small>
+                Then all {many(blockedBy(stopped), 'dead letter')} behind them are recovered, in order, whatever their reason.
+                Otherwise{' '}
+                {picked.length > 0
+                  ? 'only the selected messages pass. Earlier ones may then be delivered after them.'
+                  : 'they stay dead letters for now.'}
+              </small>
+            </label>
+          )}
+          {close && !to && <Expiries of={stopped} />}
+          {!to && (picked.length > 0 ? picked.some(isSkipped) : listsSkipped || totalOf(stopped, 'skipped') > 0) && (
+            <Note kind="warn">
+              Skipped dead letters in this selection come back too. Their keys have gone on without them, so an old message may
+              overwrite what a newer one has done.
+            </Note>
+          )}
+          {stopped.length > 0 && to && closes(to, close) && (
+            <Note kind="warn">This closes {circuits}. Newer messages will overtake the dead letters that you leave.</Note>
+          )}
+        </>
       )}
     </Command>
   )
 }
 
 /** Removes dead letters. */
-export function Purge({ queue, chosen, counted, picked, done, label, over }: Picked) {
+export function Purge({ queue, chosen, counted, picked, done, label }: Picked) {
   const { stopped } = useStopped(queue, chosen, picked)
   const may = useRights()
   const { data } = useGet('/v1/dead-letters', counted)
@@ -265,12 +261,11 @@ export function Purge({ queue, chosen, counted, picked, done, label, over }: Pic
     <Command
       allowed={may('recover', queue)}
       label={label ?? (picked.length > 0 ? `Purge ${picked.length} selected` : 'Purge all')}
-      over={over}
       title={`Purge dead letters of ${queue}`}
       danger
       disabled={data?.messages === 0}
       stoppable
-      run={async (progress, signal) => {
+      run={async ({ progress, signal }) => {
         let purged = 0
         const step = (soFar: Schemas['PurgeDeadLettersResult']) => {
           purged = soFar.purged

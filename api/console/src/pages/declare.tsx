@@ -1,8 +1,7 @@
-import { useState } from 'preact/hooks'
 import { call, type Schemas } from '../api'
 import { someChannel, useRights } from '../rights'
 import { Command, Field, withWarning } from '../ui/command'
-import { type Changes, changesFor, Plan, PolicyFields, patchOf } from '../ui/policy'
+import { changesFor, fieldsOf, Plan, PolicyFields, patchOf } from '../ui/policy'
 import { ChannelLink } from '../ui/value'
 
 const kinds: Record<string, Schemas['ChannelSpec']> = {
@@ -15,20 +14,21 @@ const kinds: Record<string, Schemas['ChannelSpec']> = {
   'Headers exchange: copies messages by their headers': { kind: 'exchange', type: 'headers' },
 }
 
+const specOf = (kind: string, changes: Partial<Record<string, string>>) => ({
+  ...kinds[kind],
+  policy: patchOf(changesFor(kinds[kind] ?? {}, changes)),
+})
+
 /** Declares a new channel. */
 export function Declare() {
   const may = useRights()
-  const [name, setName] = useState('')
-  const [kind, setKind] = useState(Object.keys(kinds)[0] as string)
-  const [changes, setChanges] = useState<Changes>({})
-  const spec = { ...kinds[kind], policy: patchOf(changesFor(kinds[kind] ?? {}, changes)) }
   return (
     <Command
       allowed={may('configure', someChannel)}
       label="Declare a channel"
-      run={async () => {
-        const { warning } = await call('put', '/v1/channels/{name}', { path: { name }, body: spec })
-        setName('')
+      fields={{ ...fieldsOf(), name: '', kind: Object.keys(kinds)[0] } as Record<string, string>}
+      run={async ({ values: { name = '', kind = '' }, changes }) => {
+        const { warning } = await call('put', '/v1/channels/{name}', { path: { name }, body: specOf(kind, changes) })
         return withWarning(
           <>
             <ChannelLink name={name} /> is there.
@@ -37,25 +37,25 @@ export function Declare() {
         )
       }}
     >
-      <Field name="Name" hint="Permissions can name channels by the words between dots: orders.new.">
-        <input value={name} onInput={(e) => setName(e.currentTarget.value)} required autocomplete="off" />
-      </Field>
-      <Field name="Kind">
-        <select value={kind} onChange={(e) => setKind(e.currentTarget.value)}>
-          {Object.keys(kinds).map((text) => (
-            <option key={text}>{text}</option>
-          ))}
-        </select>
-      </Field>
-      <details>
-        <summary>Settings</summary>
-        <PolicyFields
-          of={spec.kind === 'exchange' ? { kind: 'exchange' } : { kind: spec.kind, mode: spec.mode }}
-          changes={changes}
-          onChange={setChanges}
-        />
-      </details>
-      {name && <Plan of={{ channels: { [name]: spec } }} />}
+      {({ values: { name, kind = '' }, changes, field }) => (
+        <>
+          <Field name="Name" hint="Permissions can name channels by the words between dots: orders.new.">
+            <input {...field('name')} required autocomplete="off" />
+          </Field>
+          <Field name="Kind">
+            <select {...field('kind')}>
+              {Object.keys(kinds).map((text) => (
+                <option key={text}>{text}</option>
+              ))}
+            </select>
+          </Field>
+          <details>
+            <summary>Settings</summary>
+            <PolicyFields of={{ kind: kinds[kind]?.kind, mode: kinds[kind]?.mode }} field={field} />
+          </details>
+          {name && <Plan of={{ channels: { [name]: specOf(kind, changes) } }} />}
+        </>
+      )}
     </Command>
   )
 }

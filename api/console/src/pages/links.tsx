@@ -1,4 +1,3 @@
-import { useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { RawJSON } from '../json'
@@ -6,6 +5,7 @@ import { faultOf } from '../json_fault'
 import { useGet } from '../live'
 import { useRights } from '../rights'
 import { Command, Field } from '../ui/command'
+import type { Form } from '../ui/form'
 import { describeMatch } from '../ui/match'
 import { Response, Section } from '../ui/page'
 import { Plan } from '../ui/policy'
@@ -75,45 +75,51 @@ function LinkTable({ of: name }: { of: string }) {
 
 function Change({ of: link }: { of: Schemas['Link'] }) {
   const may = useRights()
-  const [enabled, setEnabled] = useState(link.enabled)
-  const [key, setKey] = useState(link.rewriteKey)
   const { source, target, match } = link
+  const path = { id: link.id }
   return (
     <Command
       allowed={may('configure', source) && may('configure', target)}
       label="Change"
       title={`Change the link from ${source} to ${target}`}
-      run={async () => {
-        await call('patch', '/v1/links/{id}', { path: { id: link.id }, body: { enabled, rewriteKey: key ?? null } })
+      load={(signal) => call('get', '/v1/links/{id}', { path }, { signal })}
+      fields={({ enabled, rewriteKey }) => ({ enabled, rewriteKey: rewriteKey ?? null })}
+      edits
+      run={async ({ changes }) => {
+        await call('patch', '/v1/links/{id}', { path, body: changes })
         return 'The link has changed.'
       }}
     >
-      <Field name="State" hint="A disabled link copies no messages.">
-        <select value={String(enabled)} onChange={(e) => setEnabled(e.currentTarget.value === 'true')}>
-          <option value="true">enabled</option>
-          <option value="false">disabled</option>
-        </select>
-      </Field>
-      <RewriteKey value={key} onChange={setKey} />
-      <Plan of={{ links: [{ source, target, match, enabled, rewriteKey: key }] }} />
+      {({ values: { enabled, rewriteKey }, set }) => (
+        <>
+          <Field name="State" hint="A disabled link copies no messages.">
+            <select value={String(enabled)} onChange={(e) => set({ enabled: e.currentTarget.value === 'true' })}>
+              <option value="true">enabled</option>
+              <option value="false">disabled</option>
+            </select>
+          </Field>
+          <RewriteKey value={rewriteKey} onChange={(rewriteKey) => set({ rewriteKey })} />
+          <Plan of={{ links: [{ source, target, match, enabled, rewriteKey: rewriteKey ?? undefined }] }} />
+        </>
+      )}
     </Command>
   )
 }
 
-/** Asks for the routing key of copies: undefined is that of the message. */
-function RewriteKey({ value, onChange }: { value?: string; onChange: (value?: string) => void }) {
+/** Asks for the routing key of copies: null is that of the message. */
+function RewriteKey({ value, onChange }: { value: string | null; onChange: (value: string | null) => void }) {
   return (
     <>
       <Field name="Routing key of the copies">
         <select
-          value={value === undefined ? 'same' : 'other'}
-          onChange={(e) => onChange(e.currentTarget.value === 'same' ? undefined : '')}
+          value={value === null ? 'same' : 'other'}
+          onChange={(e) => onChange(e.currentTarget.value === 'same' ? null : '')}
         >
           <option value="same">that of the message</option>
           <option value="other">another one</option>
         </select>
       </Field>
-      {value !== undefined && (
+      {value !== null && (
         <Field name="Other routing key">
           <input value={value} onInput={(e) => onChange(e.currentTarget.value)} />
         </Field>
@@ -154,44 +160,51 @@ const matches = {
   unmatched: 'that no other link takes',
 }
 
-function Declare({ of: name }: { of: string }) {
-  const may = useRights()
-  const [form, setForm] = useState({ from: name, to: '', type: 'all', pattern: '', mode: 'all', headers: '' })
-  const [rewriteKey, setRewriteKey] = useState<string>()
-  const set = (field: keyof typeof form) => (e: { currentTarget: { value: string } }) =>
-    setForm({ ...form, [field]: e.currentTarget.value })
-  const source = useGet('/v1/channels/{name}', { path: { name: form.from } }, { enabled: form.from !== '' })
-  const exchange = source.data?.type
-  const type = (exchange && form.type !== 'unmatched' ? fixed[exchange] : form.type) as keyof typeof matches
+const newLink = { from: '', to: '', type: 'all', pattern: '', mode: 'all', headers: '', rewriteKey: null as string | null }
+
+function specOf({ from, to, pattern, mode, headers, rewriteKey }: typeof newLink, type: keyof typeof matches) {
   const match = {
     type,
-    ...((type === 'exact' || type === 'topic') && { pattern: form.pattern }),
+    ...((type === 'exact' || type === 'topic') && { pattern }),
     // Invalid JSON is sent as a string, so that the broker reports the validation error.
-    ...(type === 'headers' && {
-      mode: form.mode as 'all',
-      headers: faultOf(form.headers) ? form.headers : new RawJSON(form.headers),
-    }),
+    ...(type === 'headers' && { mode: mode as 'all', headers: faultOf(headers) ? headers : new RawJSON(headers) }),
   }
-  const spec = { source: form.from, target: form.to, match, rewriteKey }
+  return { source: from, target: to, match, rewriteKey: rewriteKey ?? undefined }
+}
+
+function Declare({ of: name }: { of: string }) {
+  const may = useRights()
   return (
     <Command
       allowed={may('configure', name)}
       label="Declare a link"
-      run={async () => {
-        await call('put', '/v1/links', { body: spec })
-        return `${form.to} gets copies of the messages of ${form.from} from now on.`
+      fields={{ ...newLink, from: name }}
+      run={async ({ values, shown }) => {
+        await call('put', '/v1/links', { body: specOf(values, shown.get('type') as keyof typeof matches) })
+        return `${values.to} gets copies of the messages of ${values.from} from now on.`
       }}
     >
+      {(form) => <LinkFields {...form} />}
+    </Command>
+  )
+}
+
+function LinkFields({ values, set, field }: Form<typeof newLink>) {
+  const source = useGet('/v1/channels/{name}', { path: { name: values.from } }, { enabled: values.from !== '' })
+  const exchange = source.data?.type
+  const type = (exchange && values.type !== 'unmatched' ? fixed[exchange] : values.type) as keyof typeof matches
+  return (
+    <>
       <p>A link copies messages from one channel to another, as part of their publish.</p>
       <div class="facts">
         <Field name="From">
-          <input value={form.from} required onInput={set('from')} />
+          <input {...field('from')} required />
         </Field>
         <Field name="To">
-          <input value={form.to} required onInput={set('to')} />
+          <input {...field('to')} required />
         </Field>
         <Field name="Messages">
-          <select value={type} onChange={set('type')}>
+          <select name="type" {...field('type')} value={type}>
             {Object.entries(matches)
               .filter(([match]) => !exchange || match === fixed[exchange] || match === 'unmatched')
               .map(([match, text]) => (
@@ -203,30 +216,30 @@ function Declare({ of: name }: { of: string }) {
         </Field>
         {type === 'exact' && (
           <Field name="Routing key">
-            <input value={form.pattern} onInput={set('pattern')} />
+            <input {...field('pattern')} />
           </Field>
         )}
         {type === 'topic' && (
           <Field name="Pattern" hint="* is one word between dots, # is any number of words: order.#">
-            <input value={form.pattern} onInput={set('pattern')} />
+            <input {...field('pattern')} />
           </Field>
         )}
         {type === 'headers' && (
           <>
             <Field name="Headers" hint={'JSON: {"region":"eu"}. null is any value.'}>
-              <input value={form.headers} onInput={set('headers')} />
+              <input {...field('headers')} />
             </Field>
             <Field name="A message needs">
-              <select value={form.mode} onChange={set('mode')}>
+              <select {...field('mode')}>
                 <option value="all">all of the headers</option>
                 <option value="any">any of the headers</option>
               </select>
             </Field>
           </>
         )}
-        <RewriteKey value={rewriteKey} onChange={setRewriteKey} />
+        <RewriteKey value={values.rewriteKey} onChange={(rewriteKey) => set({ rewriteKey })} />
       </div>
-      {form.from && form.to && <Plan of={{ links: [spec] }} />}
-    </Command>
+      {values.from && values.to && <Plan of={{ links: [specOf(values, type)] }} />}
+    </>
   )
 }

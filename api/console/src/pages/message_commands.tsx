@@ -1,8 +1,8 @@
-import { useRef, useState } from 'preact/hooks'
 import { call, type Schemas } from '../api'
 import { moment } from '../format'
 import { useRights } from '../rights'
 import { Command, Field } from '../ui/command'
+import { Overtaken } from '../ui/dialog'
 import { Note } from '../ui/page'
 import { Purge, Recover } from './dead_letter_messages'
 import { Correct } from './message_correct'
@@ -14,15 +14,12 @@ type Member = Schemas['LineageMessage']
 
 /** What can be done with a message in its present state. member is its entry in the lineage, and parent that of its source. */
 export function Commands({ of, member, parent }: { of: Message; member?: Member; parent?: Member }) {
-  // Remember earlier states, so that a command's dialog stays mounted to show the result after the state changes.
-  const states = useRef(new Set<string>()).current.add(of.state)
   const { channel, routingKey } = of
   const waits = of.state === 'delayed' || of.state === 'ready'
   // If the user may not read the source, only the broker knows whether the message can return.
   const inErrorQueue =
     member?.cause === 'deadLetter' && (!parent || ['failed', 'returned'].includes(parent.forwarded?.outcome ?? ''))
   const letter = {
-    over: of.state !== 'dead',
     queue: channel,
     chosen: {},
     counted: { query: { channel, routingKey } },
@@ -31,10 +28,10 @@ export function Commands({ of, member, parent }: { of: Message; member?: Member;
   }
   return (
     <>
-      {states.has('dead') && (
+      {of.state === 'dead' && (
         <>
           <Recover label="Recover" {...letter} />
-          <Correct of={of} over={letter.over} />
+          <Correct of={of} />
           <Purge label="Purge" {...letter} />
         </>
       )}
@@ -62,6 +59,9 @@ interface Props {
 
 const pathOf = (of: Message) => ({ name: of.channel, id: of.messageId })
 
+const loadOf = (of: Message) => (signal: AbortSignal) =>
+  call('get', '/v1/messages/{id}', { path: { id: of.messageId }, query: { payload: false } }, { signal })
+
 const patch = (of: Message, body: Schemas['MessagePatch']) =>
   call('patch', '/v1/queues/{name}/messages/{id}', { path: pathOf(of), body })
 
@@ -87,29 +87,34 @@ function DeliverNow({ of, over }: Props) {
 
 function Change({ of, over }: Props) {
   const may = useRights()
-  const [delay, setDelay] = useState('')
-  const [priority, setPriority] = useState(String(of.priority))
   return (
     <Command
       allowed={may('recover', of.channel)}
       over={over}
       label="Change"
       title={`Change message ${of.messageId}`}
-      run={async () => {
+      load={loadOf(of)}
+      fields={({ priority }) => ({ delay: '', priority: String(priority) })}
+      edits
+      run={async ({ changes: { delay, priority } }) => {
         const now = await patch(of, {
-          delay: delay || undefined,
-          priority: Number(priority) === of.priority ? undefined : Number(priority),
+          delay: delay?.trim() || undefined,
+          priority: priority === undefined ? undefined : Number(priority),
         })
         return `It is due at ${moment(now.dueAt)}, with priority ${now.priority}.`
       }}
     >
-      <p>In a FIFO queue it keeps its place: the rest of its routing key waits behind it.</p>
-      <Field name="Deliver it in" hint="Such as 30s, 10m or 2h. Leave it empty to keep the time.">
-        <input value={delay} onInput={(e) => setDelay(e.currentTarget.value.trim())} />
-      </Field>
-      <Field name="Priority" hint="0 to 9, or to maxPriority. Higher ones are delivered first. A FIFO queue has 0 only.">
-        <input type="number" min="0" max="255" required value={priority} onInput={(e) => setPriority(e.currentTarget.value)} />
-      </Field>
+      {({ field }) => (
+        <>
+          <p>In a FIFO queue it keeps its place: the rest of its routing key waits behind it.</p>
+          <Field name="Deliver it in" hint="Such as 30s, 10m or 2h. Leave it empty to keep the time.">
+            <input {...field('delay')} />
+          </Field>
+          <Field name="Priority" hint="0 to 9, or to maxPriority. Higher ones are delivered first. A FIFO queue has 0 only.">
+            <input type="number" min="0" max="255" required {...field('priority')} />
+          </Field>
+        </>
+      )}
     </Command>
   )
 }
@@ -169,18 +174,17 @@ const outcomes = {
 /** Takes a message away from a consumer that is stuck. */
 function TakeAway({ of, over }: Props) {
   const may = useRights()
-  const [outcome, setOutcome] = useState<keyof typeof outcomes>('release')
-  const [reason, setReason] = useState('')
-  const [delay, setDelay] = useState('1m')
   return (
     <Command
       allowed={may('consume', of.channel)}
       over={over}
       label="Revoke lease"
       title={`Take message ${of.messageId} away from ${of.owner || 'its consumer'}`}
-      run={async () => {
+      load={loadOf(of)}
+      fields={{ outcome: 'release' as keyof typeof outcomes, reason: '', delay: '1m' }}
+      run={async ({ current, values: { outcome, reason, delay } }) => {
         const path = { name: of.channel }
-        const receipts = [`${of.delivery}:${of.messageId}`]
+        const receipts = [`${current.delivery}:${of.messageId}`]
         const { failed } =
           outcome === 'deadLetter'
             ? await call('post', '/v1/queues/{name}/nack', { path, body: { receipts, action: outcome, reason } })
@@ -190,32 +194,37 @@ function TakeAway({ of, over }: Props) {
         return failed[0] ? <Note kind="warn">Nothing has changed: {failed[0].detail}</Note> : `${outcomes[outcome]}.`
       }}
     >
-      <p>
-        The consumer cannot settle the message any more. It may have done the work already, or still do it: look at it first if it
-        must not happen twice.
-      </p>
-      <Field name="What becomes of the message">
-        <select value={outcome} onChange={(e) => setOutcome(e.currentTarget.value as keyof typeof outcomes)}>
-          {Object.entries(outcomes).map(([value, text]) => (
-            <option key={value} value={value}>
-              {text}
-            </option>
-          ))}
-        </select>
-      </Field>
-      {outcome === 'release' && <p>The attempt does not count. Any consumer may get it next, also the same one.</p>}
-      {outcome === 'deadLetter' && (
-        <p>In a FIFO queue with circuit breakers, this also holds back the later messages of its key.</p>
-      )}
-      {outcome === 'snooze' && (
-        <Field name="Delay" hint="Such as 30s or 1h. The attempt does not count.">
-          <input value={delay} required onInput={(e) => setDelay(e.currentTarget.value)} />
-        </Field>
-      )}
-      {outcome === 'deadLetter' && (
-        <Field name="Reason" hint="The log keeps it.">
-          <input value={reason} required onInput={(e) => setReason(e.currentTarget.value)} />
-        </Field>
+      {({ current, values: { outcome }, field }) => (
+        <>
+          {(current.state !== 'inFlight' || current.owner !== of.owner) && <Overtaken />}
+          <p>
+            The consumer cannot settle the message any more. It may have done the work already, or still do it: look at it first
+            if it must not happen twice.
+          </p>
+          <Field name="What becomes of the message">
+            <select {...field('outcome')}>
+              {Object.entries(outcomes).map(([value, text]) => (
+                <option key={value} value={value}>
+                  {text}
+                </option>
+              ))}
+            </select>
+          </Field>
+          {outcome === 'release' && <p>The attempt does not count. Any consumer may get it next, also the same one.</p>}
+          {outcome === 'deadLetter' && (
+            <p>In a FIFO queue with circuit breakers, this also holds back the later messages of its key.</p>
+          )}
+          {outcome === 'snooze' && (
+            <Field name="Delay" hint="Such as 30s or 1h. The attempt does not count.">
+              <input {...field('delay')} required />
+            </Field>
+          )}
+          {outcome === 'deadLetter' && (
+            <Field name="Reason" hint="The log keeps it.">
+              <input {...field('reason')} required />
+            </Field>
+          )}
+        </>
       )}
     </Command>
   )

@@ -1,39 +1,41 @@
-import { useState } from 'preact/hooks'
 import { call, type Schemas } from '../api'
 import { RawJSON, write } from '../json'
 import { faultOf } from '../json_fault'
 import { applyEdit, withLF } from '../line_endings'
-import { useGet } from '../live'
 import { someChannel, useRights } from '../rights'
 import { ChannelInput, Command, Field } from '../ui/command'
-import { Note, Response } from '../ui/page'
+import type { Form } from '../ui/form'
+import { Note } from '../ui/page'
 import { textOf } from '../ui/payload'
 import { ChannelLink, MessageLink } from '../ui/value'
 import { base64, isJSON } from './lines'
 
-/** The fields that somebody has edited. The broker keeps the others, byte for byte. */
-type Edits = Partial<Record<'payload' | 'contentType' | 'routingKey' | 'headers' | 'to', string>>
+const fieldsOf = (of: Schemas['StoredMessage']) => ({
+  payload: textOf(of),
+  contentType: of.contentType ?? 'application/json',
+  routingKey: of.routingKey,
+  headers: write(of.headers ?? {}),
+  to: '',
+})
 
-/** Replaces a dead letter with a corrected message. */
-export function Correct({ of, over }: { of: Schemas['StoredMessage']; over: boolean }) {
+/** Replaces a dead letter with a corrected message. The broker keeps the fields that were not edited, byte for byte. */
+export function Correct({ of }: { of: Schemas['StoredMessage'] }) {
   const may = useRights()
   const { messageId: id, channel } = of
-  const whole = useGet('/v1/messages/{id}', { path: { id } })
-  const [edits, setEdits] = useState<Edits>({})
   return (
     <Command
       allowed={may('recover', channel) && may('publish', someChannel)}
-      over={over}
       label="Correct"
       title={`Correct message ${id}`}
-      run={async () => {
-        const { payload, contentType, routingKey, headers, to } = edits
+      load={(signal) => call('get', '/v1/messages/{id}', { path: { id } }, { signal })}
+      fields={fieldsOf}
+      run={async ({ changes: { payload, contentType, routingKey, headers, to } }) => {
         const body = {
           payloadBase64: payload === undefined ? undefined : base64(payload),
           headers: headers === undefined ? undefined : new RawJSON(headers.trim() || '{}'),
           contentType,
           routingKey,
-          to: to || undefined,
+          to,
         }
         const result = await call('post', '/v1/queues/{name}/dead-letters/{id}/correct', { path: { name: channel, id }, body })
         return (
@@ -51,26 +53,25 @@ export function Correct({ of, over }: { of: Schemas['StoredMessage']; over: bool
         )
       }}
     >
-      <p>The correction is published as a new message, and the dead letter leaves {channel}. The log keeps both.</p>
-      <Response of={whole}>{(message) => <Fields of={message} edits={edits} onChange={setEdits} />}</Response>
+      {(form) => (
+        <>
+          <p>The correction is published as a new message, and the dead letter leaves {channel}. The log keeps both.</p>
+          <Fields {...form} />
+        </>
+      )}
     </Command>
   )
 }
 
-function Fields({ of, edits, onChange }: { of: Schemas['StoredMessage']; edits: Edits; onChange: (edits: Edits) => void }) {
-  const headers = write(of.headers ?? {})
-  const stored = { payload: textOf(of), contentType: of.contentType ?? 'application/json', routingKey: of.routingKey, headers }
-  const now = { ...stored, ...edits }
-  const field = (name: keyof typeof stored) => ({
-    value: now[name],
-    onInput: (e: { currentTarget: { value: string } }) => onChange({ ...edits, [name]: e.currentTarget.value }),
-  })
+function Fields({ current, values: now, changes, set, field }: Form<ReturnType<typeof fieldsOf>, Schemas['StoredMessage']>) {
   const badPayload =
-    edits.payload !== undefined && isJSON(now.contentType) ? faultOf(edits.payload, 'For a text, change the content type.') : ''
+    changes.payload !== undefined && isJSON(now.contentType)
+      ? faultOf(changes.payload, 'For a text, change the content type.')
+      : ''
   const badHeaders = now.headers.trim() && faultOf(now.headers)
   return (
     <>
-      {stored.payload === undefined ? (
+      {now.payload === undefined ? (
         <p class="quiet">
           The payload is not text. To replace it, use <code>leat dead-letters correct --file</code>.
         </p>
@@ -78,7 +79,7 @@ function Fields({ of, edits, onChange }: { of: Schemas['StoredMessage']; edits: 
         <Field name="Payload" hint={badPayload}>
           <textarea
             value={withLF(now.payload ?? '')}
-            onInput={(e) => onChange({ ...edits, payload: applyEdit(now.payload ?? '', e.currentTarget.value) })}
+            onInput={(e) => set({ payload: applyEdit(now.payload ?? '', e.currentTarget.value) })}
             ref={(e) => e?.setCustomValidity(badPayload)}
             rows={8}
             spellcheck={false}
@@ -96,7 +97,7 @@ function Fields({ of, edits, onChange }: { of: Schemas['StoredMessage']; edits: 
           <input {...field('routingKey')} maxLength={255} />
         </Field>
         <Field name="Target channel">
-          <ChannelInput value={edits.to ?? ''} placeholder={of.channel} onInput={(to) => onChange({ ...edits, to })} />
+          <ChannelInput value={now.to} placeholder={current.channel} onInput={(to) => set({ to })} />
         </Field>
       </div>
     </>

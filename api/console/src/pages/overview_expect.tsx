@@ -1,10 +1,9 @@
-import { useState } from 'preact/hooks'
 import { call, type Schemas } from '../api'
-import { useGet } from '../live'
 import { useRights } from '../rights'
 import { Command, Field } from '../ui/command'
 import { Snippets } from '../ui/copy'
-import { Note, Response } from '../ui/page'
+import type { Form } from '../ui/form'
+import { Note } from '../ui/page'
 import type { Problem } from './overview_problems'
 import { PointWait } from './point_wait'
 
@@ -46,26 +45,38 @@ export function MarkExpected({ problem, managed }: { problem: Problem; managed: 
       allowed={may('configure', channel)}
       label="Mark as expected"
       title={`Expect ${alert} in ${channel}`}
-      run={async (_progress, _signal, shown) => {
+      load={(signal) => call('get', '/v1/channels/{name}', { path }, { signal })}
+      fields={{ wait: '' }}
+      run={async ({ values }) => {
+        // The list of alerts is replaced as a whole, and may have grown while the dialog was open.
         const current = await call('get', '/v1/channels/{name}', { path })
-        const policy = patchFor(alert, String(shown.get('wait') ?? '').trim(), current)
+        const policy = patchFor(alert, values.wait.trim(), current)
         await call('patch', '/v1/channels/{name}', { path, body: { policy } })
         return 'This state is expected now.'
       }}
     >
-      <Choice problem={problem} managed={managed} />
+      {(form) => <Choice problem={problem} managed={managed} form={form} />}
     </Command>
   )
 }
 
-function Choice({ problem: { channel, alert, paused }, managed }: { problem: Problem; managed: boolean }) {
-  const current = useGet('/v1/channels/{name}', { path: { name: channel } })
-  const [wait, setWait] = useState('')
+function Choice({
+  problem: { alert, paused },
+  managed,
+  form,
+}: {
+  problem: Problem
+  managed: boolean
+  form: Form<{ wait: string }, Schemas['Channel']>
+}) {
+  const wait = form.values.wait.trim()
+  const { expectedWait, expectedAlerts = [] } = patchFor(alert, wait, form.current)
+  const line = expectedWait ? `expectedWait: ${expectedWait}` : `expectedAlerts: [${expectedAlerts.join(', ')}]`
   return (
     <>
       {aboutWaiting.includes(alert) && (
         <Field name="Messages may wait for" hint="Such as 10m or 25h. Leave it empty if they may wait for any time.">
-          <input name="wait" autocomplete="off" onInput={(e) => setWait(e.currentTarget.value.trim())} />
+          <input {...form.field('wait')} autocomplete="off" />
         </Field>
       )}
       <p>
@@ -82,21 +93,13 @@ function Choice({ problem: { channel, alert, paused }, managed }: { problem: Pro
         </Note>
       )}
       {managed && (
-        <Response of={current}>
-          {(current) => {
-            const { expectedWait, expectedAlerts = [] } = patchFor(alert, wait, current)
-            const line = expectedWait ? `expectedWait: ${expectedWait}` : `expectedAlerts: [${expectedAlerts.join(', ')}]`
-            return (
-              <>
-                <Note kind="warn">
-                  A configuration file manages this channel, and applying it again undoes a change made here. Add this line to the
-                  channel's <code>policy</code> in the file.
-                </Note>
-                <Snippets of={{ YAML: line }} />
-              </>
-            )
-          }}
-        </Response>
+        <>
+          <Note kind="warn">
+            A configuration file manages this channel, and applying it again undoes a change made here. Add this line to the
+            channel's <code>policy</code> in the file.
+          </Note>
+          <Snippets of={{ YAML: line }} />
+        </>
       )}
     </>
   )

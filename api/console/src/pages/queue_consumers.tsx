@@ -1,4 +1,4 @@
-import { useRef, useState } from 'preact/hooks'
+import { useRef } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { brief, count, many, span } from '../format'
@@ -126,7 +126,6 @@ function Relieve({ of, verb }: { of: Consumer; verb: 'release' | 'disconnect' })
   const may = useRights()
   const { channel: name, consumer, inFlight } = of
   const connections = of.connections ?? []
-  const [chosen, setChosen] = useState('')
   const release = verb === 'release'
   const who = consumer || 'the consumer without a name'
   return (
@@ -136,37 +135,41 @@ function Relieve({ of, verb }: { of: Consumer; verb: 'release' | 'disconnect' })
       title={release ? `Release the messages of ${who}` : `Disconnect ${who}`}
       danger={!release}
       over={release ? !inFlight : connections.length === 0}
-      run={async () => {
+      fields={{ chosen: '' }}
+      run={async ({ values: { chosen } }) => {
         const body = { consumer, address: chosen || undefined }
         const done = await call('post', `/v1/queues/{name}/consumers/${verb}`, { path: { name }, body })
-        setChosen('')
         const released = `${many(done.released, 'message')} went back to the queue.`
         return release ? released : `${many(done.connections, 'connection')} ended, and ${released}`
       }}
     >
-      <p>
-        It holds {many(inFlight ?? 0, 'message')} now. They go back to the queue, and the attempts do not count. A handler that
-        cannot be cancelled may still finish its message.
-      </p>
-      <p>
-        {release
-          ? 'The consumer is not disconnected, and may take messages again. If it is a hung AMQP client, disconnect it instead.'
-          : 'A Leat client ends with an error, and does not connect again. An AMQP consumer is cancelled.'}
-      </p>
-      {(connections.length > 1 || chosen) && (
-        <Field name="Connection">
-          <select value={chosen} onChange={(e) => setChosen(e.currentTarget.value)}>
-            <option value="">All of them</option>
-            {chosen && !connections.some(({ client }) => client === chosen) && <option value={chosen}>{chosen}: gone</option>}
-            {connections.map(({ client, since, inFlight, heldSince }) => (
-              <option key={client + since} value={client}>
-                {client}
-                {heldSince &&
-                  `: holds ${many(inFlight ?? 0, 'message')}, for ${span((Date.now() - Date.parse(heldSince)) / 1000)}`}
-              </option>
-            ))}
-          </select>
-        </Field>
+      {({ values: { chosen }, field }) => (
+        <>
+          <p>
+            It holds {many(inFlight ?? 0, 'message')} now. They go back to the queue, and the attempts do not count. A handler
+            that cannot be cancelled may still finish its message.
+          </p>
+          <p>
+            {release
+              ? 'The consumer is not disconnected, and may take messages again. If it is a hung AMQP client, disconnect it instead.'
+              : 'A Leat client ends with an error, and does not connect again. An AMQP consumer is cancelled.'}
+          </p>
+          {(connections.length > 1 || chosen) && (
+            <Field name="Connection">
+              <select {...field('chosen')}>
+                <option value="">All of them</option>
+                {chosen && !connections.some(({ client }) => client === chosen) && <option value={chosen}>{chosen}: gone</option>}
+                {connections.map(({ client, since, inFlight, heldSince }) => (
+                  <option key={client + since} value={client}>
+                    {client}
+                    {heldSince &&
+                      `: holds ${many(inFlight ?? 0, 'message')}, for ${span((Date.now() - Date.parse(heldSince)) / 1000)}`}
+                  </option>
+                ))}
+              </select>
+            </Field>
+          )}
+        </>
       )}
     </Command>
   )

@@ -1,4 +1,3 @@
-import { useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { brief, bytes, count, many, span } from '../format'
@@ -16,6 +15,8 @@ import { Circuits, useCircuits } from './circuits'
 import { totalOf } from './circuits_close'
 import { Consumers } from './queue_consumers'
 import { ReturnAll, useHoldsFailures } from './return'
+
+const loadOf = (name: string) => (signal: AbortSignal) => call('get', '/v1/channels/{name}', { path: { name } }, { signal })
 
 /** A queue's depth and activity, now or at a past point in time. */
 export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
@@ -45,6 +46,7 @@ export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
               allowed={may('configure', name)}
               name={name}
               paused={policy?.paused}
+              get={async (signal) => (await loadOf(name)(signal)).policy?.paused}
               set={(paused) => call('patch', '/v1/channels/{name}', { path: { name }, body: { policy: { paused } } })}
             >
               {policy?.paused
@@ -135,18 +137,19 @@ function difference(then: number, now: number): string {
   return change === 0 ? 'the same now' : `now ${brief(now)} (${change > 0 ? '+' : '−'}${brief(Math.abs(change))})`
 }
 
-function RetryNow({ of: { name, counts, policy } }: { of: Schemas['Channel'] }) {
+function RetryNow({ of: { name, counts } }: { of: Schemas['Channel'] }) {
   const may = useRights()
-  const retrying = counts?.retrying ?? 0
   return (
     <Command
       allowed={may('recover', name)}
       label="Retry now"
       title={`Retry messages of ${name} now`}
-      disabled={retrying === 0}
+      disabled={!counts?.retrying}
       stoppable
-      run={async (progress, signal, shown) => {
-        const body = { routingKey: String(shown.get('routingKey')) || undefined }
+      load={loadOf(name)}
+      fields={{ routingKey: '' }}
+      run={async ({ values, progress, signal }) => {
+        const body = { routingKey: values.routingKey || undefined }
         const step = (soFar: { retried: number }) => progress(`${many(soFar.retried, 'message')} so far`)
         const { retried } = await call('post', '/v1/queues/{name}/retry', { path: { name }, body }, { signal, step })
         return retried > 0 ? (
@@ -156,29 +159,33 @@ function RetryNow({ of: { name, counts, policy } }: { of: Schemas['Channel'] }) 
         )
       }}
     >
-      <p>
-        <strong>{many(retrying, 'message waits', 'messages wait')}</strong> for a retry. This ends their backoff. Delayed and
-        snoozed messages and dead letters stay as they are.
-      </p>
-      <p>The messages keep their count of attempts, so fix the cause first: another failure uses up one more.</p>
-      {policy?.paused && <Note kind="warn">The queue is paused, and delivers nothing until you resume it.</Note>}
-      <Field name="Routing key" hint="Leave it empty to retry the messages of all keys.">
-        <input name="routingKey" />
-      </Field>
+      {({ current: { counts, policy }, field }) => (
+        <>
+          <p>
+            <strong>{many(counts?.retrying ?? 0, 'message waits', 'messages wait')}</strong> for a retry. This ends their backoff.
+            Delayed and snoozed messages and dead letters stay as they are.
+          </p>
+          <p>The messages keep their count of attempts, so fix the cause first: another failure uses up one more.</p>
+          {policy?.paused && <Note kind="warn">The queue is paused, and delivers nothing until you resume it.</Note>}
+          <Field name="Routing key" hint="Leave it empty to retry the messages of all keys.">
+            <input {...field('routingKey')} />
+          </Field>
+        </>
+      )}
     </Command>
   )
 }
 
 function CancelKey({ queue }: { queue: string }) {
   const may = useRights()
-  const [routingKey, setRoutingKey] = useState('')
   return (
     <Command
       allowed={may('cancel', queue)}
       label="Cancel by key"
       title={`Cancel messages in ${queue}`}
       danger
-      run={async () => {
+      fields={{ routingKey: '' }}
+      run={async ({ values: { routingKey } }) => {
         const { cancelled, warning } = await call('post', '/v1/queues/{name}/cancel', {
           path: { name: queue },
           body: { routingKey },
@@ -195,14 +202,18 @@ function CancelKey({ queue }: { queue: string }) {
         )
       }}
     >
-      <p>
-        This removes the ready and delayed messages of one key, and those that its circuit holds. The log keeps them. Messages in
-        flight and other dead letters stay.
-      </p>
-      <Field name="Routing key">
-        <input value={routingKey} required onInput={(e) => setRoutingKey(e.currentTarget.value)} />
-      </Field>
-      {routingKey && may('read', queue) && <Waiting queue={queue} routingKey={routingKey} />}
+      {({ values: { routingKey }, field }) => (
+        <>
+          <p>
+            This removes the ready and delayed messages of one key, and those that its circuit holds. The log keeps them. Messages
+            in flight and other dead letters stay.
+          </p>
+          <Field name="Routing key">
+            <input {...field('routingKey')} required />
+          </Field>
+          {routingKey && may('read', queue) && <Waiting queue={queue} routingKey={routingKey} />}
+        </>
+      )}
     </Command>
   )
 }
@@ -240,6 +251,7 @@ function Purge({ of: { name, counts } }: { of: Schemas['Channel'] }) {
       title={`Purge ${name}`}
       danger
       disabled={waiting === 0 && !partial}
+      load={loadOf(name)}
       run={async () => {
         const { purged, warning } = await call('post', '/v1/queues/{name}/purge', { path: { name }, body: {} })
         return withWarning(
@@ -250,21 +262,25 @@ function Purge({ of: { name, counts } }: { of: Schemas['Channel'] }) {
         )
       }}
     >
-      <p>
-        This removes all messages that wait: now {count(counts?.ready ?? 0)} ready and {count(counts?.delayed ?? 0)} delayed. No
-        consumer will get them. While the log keeps them, you can restore them on the tab Purged.
-      </p>
-      {(held > 0 || partial) && (
-        <p>
-          It also removes the messages that circuits hold: now {partial && 'at least '}
-          {count(held)}.
-        </p>
+      {({ current: { counts } }) => (
+        <>
+          <p>
+            This removes all messages that wait: now {count(counts?.ready ?? 0)} ready and {count(counts?.delayed ?? 0)} delayed.
+            No consumer will get them. While the log keeps them, you can restore them on the tab Purged.
+          </p>
+          {(held > 0 || partial) && (
+            <p>
+              It also removes the messages that circuits hold: now {partial && 'at least '}
+              {count(held)}.
+            </p>
+          )}
+          <p>
+            {many(counts?.inFlight ?? 0, 'message')} in flight and {partial && 'at most '}
+            {many(Math.max((counts?.dead ?? 0) - held, 0), 'dead letter')} stay.
+            {(counts?.inFlight ?? 0) > 0 && ' To include those that workers have not begun, pause the queue first.'}
+          </p>
+        </>
       )}
-      <p>
-        {many(counts?.inFlight ?? 0, 'message')} in flight and {partial && 'at most '}
-        {many(Math.max((counts?.dead ?? 0) - held, 0), 'dead letter')} stay.
-        {(counts?.inFlight ?? 0) > 0 && ' To include those that workers have not begun, pause the queue first.'}
-      </p>
     </Command>
   )
 }

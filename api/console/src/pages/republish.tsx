@@ -113,7 +113,7 @@ function Plan({ of: body, times }: { of: Schemas['RepublishRequest']; times: num
               label={shown.again ? 'Start the recall' : 'Start the republish'}
               disabled={lacksChoice(shown)}
               over={shown.messages === 0}
-              run={async (progress) => {
+              run={async ({ progress }) => {
                 const previewed = { ...body, to: shown.to } // not what came after the preview
                 return resultOf(await call('post', '/v1/republishes', { body: previewed }, countIn(progress)))
               }}
@@ -317,7 +317,7 @@ function List() {
                       allowed={may('recover', r.source) && (r.source === r.target || may('publish', r.target))}
                       label="Resume"
                       title={`Resume the republish of ${r.source}`}
-                      run={async (progress) => {
+                      run={async ({ progress }) => {
                         const path = { id: r.id as number }
                         return resultOf(await call('post', '/v1/republishes/{id}/resume', { path }, countIn(progress)))
                       }}

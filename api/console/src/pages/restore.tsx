@@ -67,7 +67,7 @@ export function Restore({ queue, ids, done, ...button }: RestoreProps) {
       {...button}
       allowed={may('recover', queue) && may('read', queue)}
       title={`Restore messages of ${queue}`}
-      run={async (_progress, signal) => {
+      run={async ({ signal }) => {
         const outcome = await republish({ queue, ids }, false, signal)
         done?.()
         return (

@@ -1,4 +1,3 @@
-import { useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import { address, call, type Refusal, type Schemas } from '../api'
 import { count, many } from '../format'
@@ -22,6 +21,9 @@ export function useHoldsFailures({ name, mode, policy, counts }: Schemas['Channe
   const next = useGet('/v1/queues/{name}/messages', { path: { name }, query }, { every: 30, enabled }).data?.messages
   return enabled && !!next?.some(failedElsewhere)
 }
+
+const readyIn = (name: string) => async (signal: AbortSignal) =>
+  (await call('get', '/v1/channels/{name}', { path: { name } }, { signal })).counts?.ready ?? 0
 
 /** Runs a return that may take many steps. With to, it is a move. */
 async function returnMany(name: string, body: Schemas['ReturnRequest'], progress: (text: string) => void, signal: AbortSignal) {
@@ -63,27 +65,33 @@ export function ReturnOne({ of, source, over }: { of: Schemas['StoredMessage']; 
 /** Returns the ready messages of an error queue, each to the queue in which it failed. */
 export function ReturnAll({ of: { name, counts }, over }: { of: Schemas['Channel']; over: boolean }) {
   const may = useRights()
-  const [from, setFrom] = useState('')
-  const ready = counts?.ready ?? 0
   return (
     <Command
       allowed={may('recover', name)}
       over={over}
       label="Return all"
       title={`Return the messages of ${name}`}
-      disabled={ready === 0}
+      disabled={!counts?.ready}
       stoppable
-      run={(progress, signal) => returnMany(name, from ? { filter: { from } } : { all: true }, progress, signal)}
+      load={readyIn(name)}
+      fields={{ from: '' }}
+      run={({ values: { from }, progress, signal }) =>
+        returnMany(name, from ? { filter: { from } } : { all: true }, progress, signal)
+      }
     >
-      <p>
-        {name} has <strong>{many(ready, 'ready message')}</strong> now.{' '}
-        {from ? `Those that failed in ${from} go back there.` : 'Each goes back to the queue in which it failed.'} No other
-        channel gets a copy. Their attempts start afresh, so fix the cause first.
-      </p>
-      <p>A message that cannot return stays, and the result says why.</p>
-      <Field name="Only those that failed in" hint="Leave it empty to return the messages of all queues.">
-        <ChannelInput value={from} kind="queue" onInput={setFrom} />
-      </Field>
+      {({ current: ready, values: { from }, set }) => (
+        <>
+          <p>
+            {name} has <strong>{many(ready, 'ready message')}</strong> now.{' '}
+            {from ? `Those that failed in ${from} go back there.` : 'Each goes back to the queue in which it failed.'} No other
+            channel gets a copy. Their attempts start afresh, so fix the cause first.
+          </p>
+          <p>A message that cannot return stays, and the result says why.</p>
+          <Field name="Only those that failed in" hint="Leave it empty to return the messages of all queues.">
+            <ChannelInput value={from} kind="queue" onInput={(from) => set({ from })} />
+          </Field>
+        </>
+      )}
     </Command>
   )
 }
@@ -91,7 +99,6 @@ export function ReturnAll({ of: { name, counts }, over }: { of: Schemas['Channel
 /** Moves one ready message of a standard queue to another queue, whether or not a queue has forwarded it. */
 export function MoveOne({ of: { channel: name, messageId, state } }: { of: Schemas['StoredMessage'] }) {
   const may = useRights()
-  const [to, setTo] = useState('')
   const allowed = may('recover', name) && may('publish', someChannel)
   const queue = useGet('/v1/channels/{name}', { path: { name } }, { enabled: allowed && state === 'ready' }).data
   return (
@@ -100,10 +107,15 @@ export function MoveOne({ of: { channel: name, messageId, state } }: { of: Schem
       over={state !== 'ready' || queue?.mode !== 'standard'}
       label="Move"
       title={`Move message ${messageId}`}
-      run={(progress, signal) => returnMany(name, { ids: [messageId], to }, progress, signal)}
+      fields={{ to: '' }}
+      run={({ values: { to }, progress, signal }) => returnMany(name, { ids: [messageId], to }, progress, signal)}
     >
-      <p>The message leaves {name}, and becomes a new message of the target queue. No other channel gets a copy.</p>
-      <Target value={to} onInput={setTo} />
+      {({ values: { to }, set }) => (
+        <>
+          <p>The message leaves {name}, and becomes a new message of the target queue. No other channel gets a copy.</p>
+          <Target value={to} onInput={(to) => set({ to })} />
+        </>
+      )}
     </Command>
   )
 }
@@ -111,23 +123,27 @@ export function MoveOne({ of: { channel: name, messageId, state } }: { of: Schem
 /** Moves all ready messages of a standard queue to another queue. */
 export function MoveAll({ of: { name, mode, counts }, over }: { of: Schemas['Channel']; over: boolean }) {
   const may = useRights()
-  const [to, setTo] = useState('')
-  const ready = counts?.ready ?? 0
   return (
     <Command
       allowed={may('recover', name) && may('publish', someChannel)}
-      over={over || mode !== 'standard' || ready === 0}
+      over={over || mode !== 'standard' || !counts?.ready}
       label="Move all"
       title={`Move the messages of ${name}`}
       stoppable
-      run={(progress, signal) => returnMany(name, { all: true, to }, progress, signal)}
+      load={readyIn(name)}
+      fields={{ to: '' }}
+      run={({ values: { to }, progress, signal }) => returnMany(name, { all: true, to }, progress, signal)}
     >
-      <p>
-        {name} has <strong>{many(ready, 'ready message')}</strong> now. Each becomes a new message of the target queue, whether or
-        not it has failed. No other channel gets a copy.
-      </p>
-      <p>A message stays if the queue in which it failed has kept the dead letter.</p>
-      <Target value={to} onInput={setTo} />
+      {({ current: ready, values: { to }, set }) => (
+        <>
+          <p>
+            {name} has <strong>{many(ready, 'ready message')}</strong> now. Each becomes a new message of the target queue,
+            whether or not it has failed. No other channel gets a copy.
+          </p>
+          <p>A message stays if the queue in which it failed has kept the dead letter.</p>
+          <Target value={to} onInput={(to) => set({ to })} />
+        </>
+      )}
     </Command>
   )
 }

@@ -157,8 +157,8 @@ function RunNow({ of }: { of: Schedule }) {
       allowed={may('publish', channel)}
       label="Run now"
       title={`Run ${schedule} now`}
-      run={async () => {
-        const { kind } = await call('get', '/v1/channels/{name}', { path: { name: channel } })
+      load={(signal) => call('get', '/v1/channels/{name}', { path: { name: channel } }, { signal })}
+      run={async ({ current: { kind } }) => {
         const published = await call('post', '/v1/schedules/{schedule}/run', { path: { schedule } })
         const result = (
           <>
@@ -192,6 +192,7 @@ function PauseSchedule({ of: { schedule, channel, paused } }: { of: Schedule }) 
       name={schedule}
       paused={paused}
       allowed={may('publish', channel)}
+      get={async (signal) => (await call('get', '/v1/schedules/{schedule}', { path: { schedule } }, { signal })).paused}
       set={(paused) => call('patch', '/v1/schedules/{schedule}', { path: { schedule }, body: { paused } })}
       resumed={`${schedule} runs at its regular times again.`}
     >

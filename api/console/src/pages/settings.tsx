@@ -1,4 +1,3 @@
-import { useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { useGet } from '../live'
@@ -6,7 +5,7 @@ import { useRights } from '../rights'
 import { Command, withWarning } from '../ui/command'
 import { Note, Response, Section } from '../ui/page'
 import { useTime } from '../ui/past'
-import { type Changes, Plan, Policy, PolicyFields, patchOf, specOf } from '../ui/policy'
+import { fieldsOf, Plan, Policy, PolicyFields, patchOf, specOf } from '../ui/policy'
 import { Links } from './links'
 import { Schedules } from './schedules'
 
@@ -20,7 +19,7 @@ export default function Settings({ channel }: { channel: Schemas['Channel'] }) {
         title="Policy"
         actions={
           <>
-            <ChangePolicy of={channel} />
+            <ChangePolicy name={channel.name} />
             <DeleteChannel of={channel} />
           </>
         }
@@ -44,25 +43,27 @@ export default function Settings({ channel }: { channel: Schemas['Channel'] }) {
   )
 }
 
-function ChangePolicy({ of }: { of: Schemas['Channel'] }) {
+function ChangePolicy({ name }: { name: string }) {
   const may = useRights()
-  const [changes, setChanges] = useState<Changes>({})
-  const planned = { channels: { [of.name]: specOf(of, changes) } }
+  const path = { name }
   return (
     <Command
-      allowed={may('configure', of.name)}
+      allowed={may('configure', name)}
       label="Change settings"
-      run={async () => {
-        const { warning } = await call('patch', '/v1/channels/{name}', {
-          path: { name: of.name },
-          body: { policy: patchOf(changes) },
-        })
-        setChanges({})
+      load={(signal) => call('get', '/v1/channels/{name}', { path }, { signal })}
+      fields={({ policy }) => fieldsOf(policy)}
+      edits
+      run={async ({ changes }) => {
+        const { warning } = await call('patch', '/v1/channels/{name}', { path, body: { policy: patchOf(changes) } })
         return withWarning('The settings hold now.', warning)
       }}
     >
-      <PolicyFields of={of} changes={changes} onChange={setChanges} />
-      <Plan of={planned} />
+      {({ current, changes, field }) => (
+        <>
+          <PolicyFields of={current} field={field} />
+          <Plan of={{ channels: { [name]: specOf(current, changes) } }} />
+        </>
+      )}
     </Command>
   )
 }
@@ -76,7 +77,7 @@ function DeleteChannel({ of: channel }: { of: Schemas['Channel'] }) {
       label="Delete channel"
       title={`Delete ${name}`}
       danger
-      run={async (_progress, _signal, shown) => {
+      run={async ({ shown }) => {
         await call('delete', '/v1/channels/{name}', { path: { name }, query: { force: shown.has('force') } })
         return (
           <>

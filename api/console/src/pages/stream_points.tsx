@@ -1,4 +1,3 @@
-import { useState } from 'preact/hooks'
 import { Link, useSearchParams } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { count, many, moment, span } from '../format'
@@ -6,6 +5,7 @@ import { useGet } from '../live'
 import { useRights } from '../rights'
 import { Command, Field, withWarning } from '../ui/command'
 import { Copy } from '../ui/copy'
+import type { Form } from '../ui/form'
 import { describeMatch } from '../ui/match'
 import { Note, Response, Section } from '../ui/page'
 import { Pause } from '../ui/pause'
@@ -27,7 +27,7 @@ export default function StreamPoints({ channel }: { channel: Schemas['Channel'] 
         const chosen = points.find((p) => p.point === query.get('point'))
         return (
           <>
-            <Section title="Replication points" actions={<Create stream={channel.name} points={points} />}>
+            <Section title="Replication points" actions={<Create stream={channel.name} />}>
               <Table
                 label={`Replication points of ${channel.name}`}
                 head={['Name', '#Next offset', '#Lag', '#Oldest unread', '#Readers', 'State']}
@@ -63,6 +63,11 @@ export default function StreamPoints({ channel }: { channel: Schemas['Channel'] 
     </Response>
   )
 }
+
+const loadOf =
+  ({ stream: name, point }: Point) =>
+  (signal: AbortSignal) =>
+    call('get', '/v1/streams/{name}/points/{point}', { path: { name, point } }, { signal })
 
 const haltOf = (point: Point) => (point.stoppedAt ? 'stopped' : 'paused')
 
@@ -115,6 +120,7 @@ function Detail({ point }: { point: Point }) {
             allowed={may('consume', point.stream)}
             name={point.point}
             paused={point.paused}
+            get={async (signal) => (await loadOf(point)(signal)).paused}
             set={(paused) => call('patch', '/v1/streams/{name}/points/{point}', { path, body: { paused } })}
           >
             {point.stoppedAt
@@ -126,7 +132,7 @@ function Detail({ point }: { point: Point }) {
           <Skip point={point} />
           <Move point={point} />
           <Scale point={point} />
-          <PointWait label="Expected wait" stream={point.stream} point={point.point} current={point.expectedWait} />
+          <PointWait label="Expected wait" stream={point.stream} point={point.point} />
           <Command
             allowed={may('consume', point.stream)}
             label="Delete"
@@ -192,7 +198,6 @@ const stillPaused = 'The point is still paused, and delivers nothing until you r
 /** Skips the message at which a point has stopped, or the first one that it is retrying. */
 function Skip({ point }: { point: Point }) {
   const may = useRights()
-  const [reason, setReason] = useState('')
   const failed = point.stoppedAt ?? point.retrying?.[0]
   const offset = failed?.offset as number
   return (
@@ -201,7 +206,8 @@ function Skip({ point }: { point: Point }) {
       label="Skip"
       title={`Skip offset ${offset}`}
       over={failed === undefined}
-      run={async () => {
+      fields={{ reason: '' }}
+      run={async ({ values: { reason } }) => {
         const path = { name: point.stream, point: point.point }
         const { paused } = await call('post', '/v1/streams/{name}/points/{point}/skip', { path, body: { offset, reason } })
         return paused
@@ -209,34 +215,43 @@ function Skip({ point }: { point: Point }) {
           : `Offset ${offset} is skipped, and ${point.point} delivers messages again.`
       }}
     >
-      {failed && <Poison of={failed} />}
-      <p>The readers go on without this message, so their read model will lack it. The log keeps the decision.</p>
-      <Field name="Reason">
-        <input maxLength={1000} value={reason} onInput={(e) => setReason(e.currentTarget.value)} />
-      </Field>
+      {({ field }) => (
+        <>
+          {failed && <Poison of={failed} />}
+          <p>The readers go on without this message, so their read model will lack it. The log keeps the decision.</p>
+          <Field name="Reason">
+            <input maxLength={1000} {...field('reason')} />
+          </Field>
+        </>
+      )}
     </Command>
   )
 }
 
 function Move({ point }: { point: Point }) {
   const may = useRights()
-  const [from, setFrom] = useState('earliest')
   return (
     <Command
       allowed={may('consume', point.stream)}
       label="Reset"
       title={`Move ${point.point}`}
-      run={async (_progress, _signal, shown) => {
+      load={loadOf(point)}
+      fields={{ from: 'earliest' }}
+      run={async ({ current, values: { from }, shown }) => {
         const path = { name: point.stream, point: point.point }
-        const body = { from: String(shown.get('offset') ?? from), epoch: point.epoch }
+        const body = { from: String(shown.get('offset') ?? from), epoch: current.epoch }
         const moved = await call('post', '/v1/streams/{name}/points/{point}/reset', { path, body })
         const result = `The point is at offset ${count(moved.next)} now. ${many(moved.lag, 'message waits', 'messages wait')} for its readers.`
         return withWarning(result, [moved.warning, moved.paused && stillPaused].filter(Boolean).join(' '))
       }}
     >
-      <Place name="To" value={from} onChange={setFrom} />
-      <Preview stream={point.stream} from={from} point={point} />
-      <p>{disconnected(point)}</p>
+      {({ current, values: { from }, set }) => (
+        <>
+          <Place name="To" value={from} onChange={(from) => set({ from })} />
+          <Preview stream={point.stream} from={from} point={current} />
+          <p>{disconnected(current)}</p>
+        </>
+      )}
     </Command>
   )
 }
@@ -244,75 +259,86 @@ function Move({ point }: { point: Point }) {
 /** Changes how readers share a point. */
 function Scale({ point }: { point: Point }) {
   const may = useRights()
-  const now = point.partitions?.length ?? 1
   return (
     <Command
       allowed={may('consume', point.stream)}
       label="Scale"
       title={`Scale ${point.point}`}
-      run={async (_progress, _signal, shown) => {
+      load={loadOf(point)}
+      fields={(current) => ({ partitions: String(partitionsOf(current)), singleActive: !!current.singleActive })}
+      edits
+      run={async ({ changes: { partitions, singleActive } }) => {
         const path = { name: point.stream, point: point.point }
-        const body = { partitions: Number(shown.get('partitions')), singleActive: shown.has('singleActive') }
-        await call('patch', '/v1/streams/{name}/points/{point}', { path, body })
-        return `The point has ${many(body.partitions, 'partition')} now.`
+        const body = { partitions: partitions === undefined ? undefined : Number(partitions), singleActive }
+        const scaled = await call('patch', '/v1/streams/{name}/points/{point}', { path, body })
+        return `The point has ${many(partitionsOf(scaled), 'partition')} now.`
       }}
     >
-      <Field name="Partitions" hint={`A multiple of ${now}. Only each key keeps its order, and the number cannot go down again.`}>
-        <input name="partitions" type="number" min={now} max="64" step={now} required defaultValue={now} />
-      </Field>
-      <SingleActive checked={point.singleActive} />
-      <p>The readers connect again, and continue where they were.</p>
+      {({ current, field, box }) => {
+        const now = partitionsOf(current)
+        return (
+          <>
+            <Field
+              name="Partitions"
+              hint={`A multiple of ${now}. Only each key keeps its order, and the number cannot go down again.`}
+            >
+              <input type="number" min={now} max="64" step={now} required {...field('partitions')} />
+            </Field>
+            <SingleActive box={box} />
+            <p>The readers connect again, and continue where they were.</p>
+          </>
+        )
+      }}
     </Command>
   )
 }
 
-function SingleActive({ checked }: { checked?: boolean }) {
+const partitionsOf = (point: Point) => point.partitions?.length ?? 1
+
+function SingleActive({ box }: Pick<Form<{ singleActive: boolean }>, 'box'>) {
   return (
     <label>
-      <input type="checkbox" name="singleActive" defaultChecked={checked} /> Single-active: further readers wait until the active
-      one leaves
+      <input type="checkbox" {...box('singleActive')} /> Single-active: further readers wait until the active one leaves
     </label>
   )
 }
 
-function Create({ stream, points }: { stream: string; points: Point[] }) {
+function Create({ stream }: { stream: string }) {
   const may = useRights()
-  const [point, setPoint] = useState('')
-  const [from, setFrom] = useState('earliest')
-  const [partitions, setPartitions] = useState(1)
-  const exists = points.some((p) => p.point === point)
   return (
     <Command
       allowed={may('consume', stream)}
       label="Create"
       title="Create a replication point"
-      run={async (_progress, _signal, shown) => {
+      load={(signal) => call('get', '/v1/streams/{name}/points', { path: { name: stream } }, { signal })}
+      fields={{ point: '', from: 'earliest', partitions: '1', singleActive: false }}
+      run={async ({ values: { point, from, partitions, singleActive } }) => {
         const made = await call('put', '/v1/streams/{name}/points/{point}', {
           path: { name: stream, point },
-          body: { from, partitions, singleActive: shown.has('singleActive') },
+          body: { from, partitions: Number(partitions), singleActive },
         })
         return withWarning(`The point ${made.point} is at offset ${count(made.next)}.`, made.warning)
       }}
     >
-      <Field name="Name" hint={exists && 'There is a point with this name. It stays where it is.'}>
-        <input required maxLength={255} value={point} onInput={(e) => setPoint(e.currentTarget.value)} />
-      </Field>
-      <Field
-        name="Partitions"
-        hint="With more than one, the members of a group share the stream by routing key. You can multiply the number later."
-      >
-        <input
-          type="number"
-          min="1"
-          max="64"
-          required
-          value={partitions}
-          onInput={(e) => setPartitions(e.currentTarget.valueAsNumber)}
-        />
-      </Field>
-      <SingleActive />
-      <Place name="Begin at" value={from} onChange={setFrom} />
-      {!exists && <Preview stream={stream} from={from} />}
+      {({ current, values: { point, from }, set, field, box }) => {
+        const exists = current.points.some((p) => p.point === point)
+        return (
+          <>
+            <Field name="Name" hint={exists && 'There is a point with this name. It stays where it is.'}>
+              <input required maxLength={255} {...field('point')} />
+            </Field>
+            <Field
+              name="Partitions"
+              hint="With more than one, the members of a group share the stream by routing key. You can multiply the number later."
+            >
+              <input type="number" min="1" max="64" required {...field('partitions')} />
+            </Field>
+            <SingleActive box={box} />
+            <Place name="Begin at" value={from} onChange={(from) => set({ from })} />
+            {!exists && <Preview stream={stream} from={from} />}
+          </>
+        )
+      }}
     </Command>
   )
 }

@@ -1,9 +1,9 @@
-import { useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { useGet } from '../live'
 import { Command, Field } from '../ui/command'
-import { Copy } from '../ui/copy'
+import { Secret } from '../ui/dialog'
+import type { Form } from '../ui/form'
 import { Note, Page, Response, Section } from '../ui/page'
 import { Table } from '../ui/table'
 import { Ago } from '../ui/value'
@@ -41,7 +41,7 @@ function Users({ editable }: { editable: boolean }) {
     <Page
       title="Users"
       about="Accounts for people and applications. The event log records what they do."
-      actions={editable && <Create first={users.data?.users.length === 0} />}
+      actions={editable && <Create />}
     >
       <Response of={users}>
         {({ users }) => (
@@ -67,7 +67,7 @@ function Users({ editable }: { editable: boolean }) {
                   {editable && (
                     <div class="actions">
                       <NewToken user={user.name} />
-                      <Alter user={user} />
+                      <Alter user={user.name} />
                       <Delete user={user.name} />
                     </div>
                   )}
@@ -133,16 +133,19 @@ const readPermissions = (text: string): Schemas['Permission'][] =>
       return { rights: rights.split(',').map((r) => r.trim()), channels }
     })
 
-interface Rights {
+interface Account {
   role: Role
   permissions: string
+  password: string
 }
 
-function RightsFields({ of, set }: { of: Rights; set: (rights: Rights) => void }) {
+type AccountForm = Pick<Form<Account>, 'values' | 'field'>
+
+function RightsFields({ values, field }: AccountForm) {
   return (
     <>
-      <Field name="Role" hint={`May ${roles[of.role]}.`}>
-        <select value={of.role} onChange={(e) => set({ ...of, role: e.currentTarget.value as Role })}>
+      <Field name="Role" hint={`May ${roles[values.role]}.`}>
+        <select {...field('role')}>
           {Object.keys(roles).map((role) => (
             <option key={role}>{role}</option>
           ))}
@@ -152,100 +155,92 @@ function RightsFields({ of, set }: { of: Rights; set: (rights: Rights) => void }
         name="Permissions"
         hint="One a line: the rights configure, publish, consume, cancel, recover or read, a colon, and the channels. * is one word of a name, # any number."
       >
-        <textarea
-          value={of.permissions}
-          placeholder="publish,consume:orders.#"
-          onInput={(e) => set({ ...of, permissions: e.currentTarget.value })}
-        />
+        <textarea {...field('permissions')} placeholder="publish,consume:orders.#" />
       </Field>
     </>
   )
 }
 
-function PasswordField({ name, hint, value, set }: { name: string; hint: string; value: string; set: (value: string) => void }) {
+function PasswordField({ name, hint, field }: { name: string; hint: string } & AccountForm) {
   return (
     <Field name={name} hint={hint}>
-      <input
-        type="password"
-        value={value}
-        onInput={(e) => set(e.currentTarget.value)}
-        minLength={8}
-        autocomplete="new-password"
-      />
+      <input type="password" {...field('password')} minLength={8} autocomplete="new-password" />
     </Field>
   )
 }
 
-function Create({ first }: { first: boolean }) {
-  const [rights, setRights] = useState<Rights>({ role: 'admin', permissions: '' })
-  const [name, setName] = useState('')
-  const [password, setPassword] = useState('')
+/** A new user gets the least role. Only the first has to be an administrator. */
+function Create() {
   return (
     <Command
       allowed
       label="Create a user"
-      run={async () => {
-        const body = {
-          name,
-          password: password || undefined,
-          role: rights.role,
-          permissions: readPermissions(rights.permissions),
-          token: !password,
-        }
-        const user = await call('post', '/v1/users', { body })
-        setPassword('')
-        return user.token ? <Secret token={user.token} /> : `${name} can log in now.`
+      load={async (signal) => ({ first: (await call('get', '/v1/session', {}, { signal })).user === '' })}
+      fields={({ first }) => ({ name: '', password: '', role: (first ? 'admin' : 'application') as Role, permissions: '' })}
+      run={async ({ current, values: { name, password, role, permissions } }) => {
+        const body = { name, password: password || undefined, role, permissions: readPermissions(permissions), token: !password }
+        const { token } = await call('post', '/v1/users', { body })
+        return token ? (
+          <Secret token={token}>
+            {current.first && <p>Keep it safe before you close this. It is the only way to log in.</p>}
+          </Secret>
+        ) : (
+          `${name} can log in now.`
+        )
       }}
     >
-      {first && (
-        <Note kind="warn">This is the first user. From then on, the broker refuses every client that has no credentials.</Note>
+      {(form) => (
+        <>
+          {form.current.first && (
+            <Note kind="warn">
+              This is the first user. From then on, the broker refuses every client that has no credentials.
+            </Note>
+          )}
+          <Field name="Name">
+            <input {...form.field('name')} required autocomplete="off" />
+          </Field>
+          <PasswordField name="Password" hint="For people. Leave it empty for a program: it gets a token." {...form} />
+          <RightsFields {...form} />
+        </>
       )}
-      <Field name="Name">
-        <input value={name} onInput={(e) => setName(e.currentTarget.value)} required autocomplete="off" />
-      </Field>
-      <PasswordField
-        name="Password"
-        hint="For people. Leave it empty for a program: it gets a token."
-        value={password}
-        set={setPassword}
-      />
-      <RightsFields of={rights} set={setRights} />
     </Command>
   )
 }
 
-function Alter({ user }: { user: Schemas['User'] }) {
-  const [rights, setRights] = useState<Rights>({
-    role: user.role as Role,
-    permissions: permissionLines(user.permissions).join('\n'),
-  })
-  const [disabled, setDisabled] = useState(user.disabled)
-  const [password, setPassword] = useState('')
+function Alter({ user }: { user: string }) {
+  const path = { user }
   return (
     <Command
       allowed
       label="Change"
-      title={`Change ${user.name}`}
-      run={async () => {
-        await call('patch', '/v1/users/{user}', {
-          path: { user: user.name },
-          body: { role: rights.role, permissions: readPermissions(rights.permissions), disabled, ...(password && { password }) },
-        })
-        setPassword('')
+      title={`Change ${user}`}
+      load={(signal) => call('get', '/v1/users/{user}', { path }, { signal })}
+      fields={({ role, permissions, disabled }) => ({
+        role: role as Role,
+        permissions: permissionLines(permissions).join('\n'),
+        password: '',
+        disabled,
+      })}
+      edits
+      run={async ({ changes: { permissions, ...others } }) => {
+        const body = { ...others, permissions: permissions === undefined ? undefined : readPermissions(permissions) }
+        await call('patch', '/v1/users/{user}', { path, body })
         return 'The change counts at once, also for open connections.'
       }}
     >
-      <RightsFields of={rights} set={setRights} />
-      <PasswordField
-        name="New password"
-        hint="Leave it empty to keep the present one. A new one ends the sessions of the user."
-        value={password}
-        set={setPassword}
-      />
-      <label>
-        <input type="checkbox" checked={disabled} onChange={(e) => setDisabled(e.currentTarget.checked)} /> Disabled: the user can
-        do nothing
-      </label>
+      {(form) => (
+        <>
+          <RightsFields {...form} />
+          <PasswordField
+            name="New password"
+            hint="Leave it empty to keep the present one. A new one ends the sessions of the user."
+            {...form}
+          />
+          <label>
+            <input type="checkbox" {...form.box('disabled')} /> Disabled: the user can do nothing
+          </label>
+        </>
+      )}
     </Command>
   )
 }
@@ -268,33 +263,28 @@ function Delete({ user }: { user: string }) {
 }
 
 function NewToken({ user }: { user: string }) {
-  const [label, setLabel] = useState('')
-  const [days, setDays] = useState('')
   return (
     <Command
       allowed
       label="New token"
       title={`New token for ${user}`}
-      run={async () => {
+      fields={{ label: '', days: '' }}
+      run={async ({ values: { label, days } }) => {
         const body = { label, ttl: days ? `${Number(days) * 24}h` : undefined }
         const token = await call('post', '/v1/users/{user}/tokens', { path: { user }, body })
         return <Secret token={token.token ?? ''} />
       }}
     >
-      <Field name="Label" hint="Such as the machine. So you can revoke it alone.">
-        <input value={label} onInput={(e) => setLabel(e.currentTarget.value)} />
-      </Field>
-      <Field name="Expires after, in days" hint="Empty: never.">
-        <input type="number" min="1" max="3650" value={days} onInput={(e) => setDays(e.currentTarget.value)} />
-      </Field>
+      {({ field }) => (
+        <>
+          <Field name="Label" hint="Such as the machine. So you can revoke it alone.">
+            <input {...field('label')} />
+          </Field>
+          <Field name="Expires after, in days" hint="Empty: never.">
+            <input type="number" min="1" max="3650" {...field('days')} />
+          </Field>
+        </>
+      )}
     </Command>
-  )
-}
-
-function Secret({ token }: { token: string }) {
-  return (
-    <>
-      This token is shown only now: <code>{token}</code> <Copy text={token} />
-    </>
   )
 }

@@ -1,31 +1,18 @@
-import type { ComponentChildren, VNode } from 'preact'
-import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks'
+import type { ComponentChildren } from 'preact'
+import { useContext, useId, useLayoutEffect, useRef } from 'preact/hooks'
 import { useSearchParams } from 'wouter-preact'
 import { Refusal } from '../api'
-import { refresh, useGet } from '../live'
-import { LogLabel } from './log_label'
-import { Parts, useOutdatedParts } from './outdated'
-import { Note, Refused } from './page'
+import { useGet } from '../live'
+import { Session } from '../rights'
+import { type DialogProps, type Opened, SetDialog } from './dialog'
+import { Note } from './page'
 
-interface CommandProps {
-  label: string
-  /** Names the command and its subject. If it changes while the dialog is open, the command can no longer be started. */
-  title?: string
+interface CommandProps<F, S> extends DialogProps<F, S> {
   /** Whether the user has the rights that the command needs. Otherwise it is not offered. */
   allowed: boolean
-  danger?: boolean
   disabled?: boolean
-  /** Whether the command is not possible any more. Its open dialog stays, and tells the result. */
+  /** Whether the command is not possible at the moment. That hides its button, and leaves an open dialog alone. */
   over?: boolean
-  /** Whether the user can cancel the command, which aborts the signal passed to run. */
-  stoppable?: boolean
-  /** What the command will do, and the fields that it needs. */
-  children: ComponentChildren
-  /**
-   * Runs the command and returns its result, as a Note if there were problems. progress reports its progress, and
-   * shown has the named fields that the dialog had when it was confirmed.
-   */
-  run: (progress: (text: ComponentChildren) => void, signal: AbortSignal, shown: FormData) => Promise<ComponentChildren>
 }
 
 /** The result of a command, with the broker's warning if there is one. */
@@ -51,117 +38,28 @@ export function interruption(fault: Refusal, signal: AbortSignal, done: string, 
   )
 }
 
-/** A button that previews its command, runs it and shows the result. It is unavailable in point-in-time views. */
-export function Command({ label, title = label, allowed, danger, disabled, over, stoppable, children, run }: CommandProps) {
+/** A button that opens the dialog of a command. It is unavailable in point-in-time views. */
+export function Command<F extends object, S = undefined>({ allowed, disabled, over, ...dialog }: CommandProps<F, S>) {
   const [query] = useSearchParams()
-  const dialog = useRef<HTMLDialogElement>(null)
-  const shownDialog = useRef<HTMLDialogElement>(undefined)
-  const [open, setOpen] = useState(false)
-  const [running, setRunning] = useState<AbortController>()
-  const [text, setText] = useState<ComponentChildren>()
-  const [result, setResult] = useState<ComponentChildren>()
-  const [error, setError] = useState<Refusal>()
-
-  const [outdated, report] = useOutdatedParts()
-  const closeButton = useRef<HTMLButtonElement>(null)
-
-  // The page polls behind the dialog. A Pause must not turn into a Resume under the pointer, nor a Skip get another offset.
-  const heading = useRef(title)
-  if (!open) {
-    heading.current = title
-  }
-  const overtaken = heading.current !== title && !running && result === undefined
-  const dismiss = label.startsWith('Cancel') ? 'Go back' : 'Cancel'
-  const ready = !running && !outdated && !overtaken
-
-  // This runs after every render, because a dialog stops being modal when its table row moves.
-  useLayoutEffect(() => {
-    const node = dialog.current
-    if (node?.isConnected && (node.open || shownDialog.current !== node) && !node.matches(':modal')) {
-      shownDialog.current = node
-      node.open = false // unlike close(), this fires no event
-      node.showModal()
-    }
-  })
-
-  useEffect(() => {
-    if (result !== undefined) {
-      closeButton.current?.focus()
-    }
-  }, [result])
-
-  async function submit(event: Event) {
-    event.preventDefault()
-    const shown = new FormData(event.currentTarget as HTMLFormElement)
-    const control = new AbortController()
-    setRunning(control)
-    setError(undefined)
-    setText(undefined)
-    try {
-      setResult((await run(setText, control.signal, shown)) ?? 'Done.')
-    } catch (fault) {
-      setError(
-        fault instanceof Refusal
-          ? fault
-          : new Refusal(0, 'console', control.signal.aborted ? 'You stopped it. What it has done stays done.' : String(fault)),
-      )
-    }
-    setRunning(undefined)
-    refresh()
-  }
-
-  function closed() {
-    setOpen(false)
-    setResult(undefined)
-    setError(undefined)
-  }
-
-  if (query.get('asOf')) {
+  const session = useContext(Session)
+  const setDialog = useContext(SetDialog)
+  const owner = useRef(null)
+  const props = dialog as unknown as Opened['props']
+  const update = (news: Partial<Opened>) => setDialog((opened) => (opened?.owner === owner ? { ...opened, ...news } : opened))
+  useLayoutEffect(() => update({ props }))
+  useLayoutEffect(() => () => update({ gone: true }), [])
+  if (!allowed || over || query.get('asOf')) {
     return null
   }
   return (
-    <>
-      {allowed && !over && (
-        <button type="button" class={danger ? 'danger' : undefined} disabled={disabled} onClick={() => setOpen(true)}>
-          {label}
-        </button>
-      )}
-      {open && (
-        <dialog ref={dialog} aria-label={heading.current} onClose={closed} onCancel={(e) => running && e.preventDefault()}>
-          <form onSubmit={submit}>
-            <h2>{heading.current}</h2>
-            <LogLabel />
-            {result === undefined ? (
-              <fieldset disabled={running !== undefined}>
-                <Parts.Provider value={report}>{children}</Parts.Provider>
-              </fieldset>
-            ) : (result as VNode)?.type === Note ? (
-              result
-            ) : (
-              <Note kind="good">{result}</Note>
-            )}
-            {running && <div role="status">{text ?? 'Running…'}</div>}
-            {error && <Refused error={error} command />}
-            {overtaken && <Note kind="warn">This has changed since you opened the dialog. Close it, and look again.</Note>}
-            <footer>
-              <button
-                ref={closeButton}
-                type="button"
-                disabled={running && !stoppable}
-                onClick={() => (running ? running.abort() : dialog.current?.close())}
-              >
-                {running && stoppable ? 'Stop' : result === undefined ? dismiss : 'Close'}
-              </button>
-              {result === undefined && (
-                <button type="submit" class={danger ? 'danger main' : 'main'} disabled={!ready}>
-                  {error ? 'Try again' : label}
-                </button>
-              )}
-            </footer>
-          </form>
-        </dialog>
-      )}
-    </>
+    <button
+      type="button"
+      class={props.danger ? 'danger' : undefined}
+      disabled={disabled}
+      onClick={() => setDialog({ owner, props, session })}
+    >
+      {props.label}
+    </button>
   )
 }
 

@@ -65,8 +65,8 @@ export function Note({ kind = 'plain', children }: { kind?: 'plain' | 'good' | '
   )
 }
 
-/** Shows the broker's error for a failed query or command. */
-export function Refused({ error, command }: { error: Refusal; command?: boolean }) {
+/** Shows the broker's error for a failed query, or for a command that it has refused. */
+export function Refused({ error }: { error: Refusal }) {
   return (
     <Note kind="bad">
       {error.message}
@@ -75,9 +75,6 @@ export function Refused({ error, command }: { error: Refusal; command?: boolean 
           {e.field && <code>{e.field}</code>} {e.detail}
         </p>
       ))}
-      {(error.problem?.uncertain || (command && error.code === 'unreachable')) && (
-        <p>The broker may have carried it out all the same. Look before you repeat it.</p>
-      )}
     </Note>
   )
 }

@@ -3,6 +3,7 @@ import { call, type Refusal, type Schemas } from '../api'
 import { bytes } from '../format'
 import { write as writeJSON } from '../json'
 import { Field } from './command'
+import type { Form } from './form'
 import { useAwaited } from './outdated'
 import { Note, Response } from './page'
 import { Facts, Table } from './table'
@@ -104,23 +105,18 @@ export function Policy({ of, now }: { of: Schemas['Channel']; now?: Schemas['Cha
   )
 }
 
-/** What somebody has written into the form, by the paths of the settings. */
-export type Changes = Record<string, string>
+/** The texts of a form's fields, by the paths of the settings. */
+type Texts = Record<string, string>
+
+/** Those that somebody has changed. */
+type Changes = Partial<Texts>
+
+/** The fields with which a form for a policy begins. */
+export const fieldsOf = (policy?: Schemas['Policy']): Texts =>
+  Object.fromEntries(Object.keys(SETTINGS).map((path) => [path, write(settingOf(policy, path))]))
 
 /** Fields for the settings of a channel, or of a new one: then an empty field is the default. */
-export function PolicyFields({
-  of,
-  changes,
-  onChange,
-}: {
-  of: Kind & { policy?: Schemas['Policy'] }
-  changes: Changes
-  onChange: (changes: Changes) => void
-}) {
-  function set(path: string, text: string) {
-    const { [path]: _, ...others } = changes
-    onChange(text === write(settingOf(of.policy, path)) ? others : { ...others, [path]: text })
-  }
+export function PolicyFields({ of, field }: { of: Kind & { policy?: Schemas['Policy'] }; field: Form<Texts>['field'] }) {
   return topicsOf(of).map(([topic, paths]) => (
     <fieldset key={topic}>
       <legend>{topic}</legend>
@@ -131,11 +127,10 @@ export function PolicyFields({
             type,
             enum: choices = type === 'boolean' ? ['true', 'false'] : undefined,
           } = SETTINGS[path] as (typeof SETTINGS)[string]
-          const value = changes[path] ?? write(settingOf(of.policy, path))
           return (
             <Field key={path} name={words(path)} hint={description}>
               {choices ? (
-                <select value={value} onChange={(e) => set(path, e.currentTarget.value)}>
+                <select {...field(path)}>
                   {!of.policy && <option value="">default</option>}
                   {choices.map((choice) => (
                     <option key={choice} value={choice}>
@@ -145,10 +140,9 @@ export function PolicyFields({
                 </select>
               ) : (
                 <input
-                  value={value}
+                  {...field(path)}
                   placeholder={of.policy ? '' : 'default'}
                   inputMode={type === 'number' || type === 'integer' ? 'decimal' : undefined}
-                  onInput={(e) => set(path, e.currentTarget.value)}
                 />
               )}
             </Field>
@@ -170,7 +164,7 @@ export function changesFor(kind: Kind, changes: Changes): Changes {
 /** Converts the form's changes to a patch. Invalid numbers are sent as text, so that the broker reports the error. */
 export function patchOf(changes: Changes): Schemas['PolicyPatch'] {
   const patch: Record<string, unknown> = {}
-  for (const [path, text] of Object.entries(changes)) {
+  for (const [path, text = ''] of Object.entries(changes)) {
     const names = path.split('.')
     const last = names.pop() as string
     let part = patch
