@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
@@ -17,26 +16,21 @@ Causes = int | Message | Sequence[int | Message]
 
 @dataclass(slots=True)
 class Handling:
-    """A call of a handler."""
+    """A call of a handler. Its message is the automatic cause of what is published meanwhile in this context."""
 
     client: Transport
     id: int | None
     """the handled message's id; None for a batch, and after the call, since tasks that it started keep its context"""
     log: str
 
+    def __enter__(self) -> None:
+        current.set(self)  # affects only this handler call, which has its own context
+
+    def __exit__(self, *_: object) -> None:
+        self.id = None
+
 
 current: ContextVar[Handling | None] = ContextVar("leat.handling", default=None)
-
-
-@contextmanager
-def handling(client: Transport, id: int | None, log: str) -> Iterator[None]:
-    """Makes a message the automatic cause of what is published meanwhile in this context."""
-    call = Handling(client, id, log)
-    current.set(call)  # affects only this handler call, which has its own task and context
-    try:
-        yield
-    finally:
-        call.id = None
 
 
 def id_of(name: str, message: object) -> int:

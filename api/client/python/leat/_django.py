@@ -152,16 +152,6 @@ def commit_if_handled(owner: Any, stopped: bool) -> None:
     hooks = len(owner.run_on_commit)
 
 
-@contextmanager
-def renewed_connections() -> Iterator[None]:
-    """Surrounds a handler. Django replaces its connections only around requests, and Celery around tasks."""
-    renew()
-    try:
-        yield
-    finally:
-        renew()
-
-
 async def renew_after(error: BaseException) -> None:
     """Follows the failure of an async handler, whose queries run in a thread that it shares with others."""
     if (db := sys.modules.get("django.db")) and any(isinstance(cause, db.Error) for cause in causes(error)):
@@ -172,7 +162,10 @@ async def renew_after(error: BaseException) -> None:
 
 
 def renew() -> None:
-    """Closes the connections of this thread that are broken, or older than a positive CONN_MAX_AGE."""
+    """Closes the connections of this thread that are broken, or older than a positive CONN_MAX_AGE.
+
+    It precedes and follows each handler. Django itself does so only around requests, and Celery around tasks.
+    """
     for owner in connections():
         with suppress(Exception):  # the next query reports it
             if owner.connection is None or owner.in_atomic_block:

@@ -31,15 +31,18 @@ async def until_given_up(
     stream: str,
     point: str,
     message: Message,
-    attempt: Callable[[], Awaitable[BaseException | None]],
+    failure: BaseException | None,
+    retry: Callable[[], Awaitable[BaseException | None]],
     stopped: asyncio.Future[Any],
     withdrawn: asyncio.Future[Any],
 ) -> BaseException | None:
-    """Repeats an attempt until it succeeds or the point parks the message. Returns the failure if the point stops."""
+    """Retries a message until it succeeds or the point parks it. Returns the last failure if the point stops.
+
+    :param failure: the result of the first attempt.
+    """
     backoff = pauses()
     subject = f"{stream}: point {point}: offset {message.offset} (message {message.id})"
-    while not withdrawn.done():
-        failure = await attempt()
+    while True:
         if failure is None or isinstance(failure, Stop | Withdrawn | SystemExit | KeyboardInterrupt) or stopped.done():
             return failure
         log.warning("%s failed", subject, exc_info=failure)
@@ -62,4 +65,7 @@ async def until_given_up(
             await asyncio.wait({stopped, withdrawn}, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
         if result["outcome"] == "stopped" or stopped.done():
             return failure
+        if withdrawn.done():
+            break
+        failure = await retry()
     return Withdrawn()

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import _thread
 import asyncio
 import functools
 import inspect
@@ -14,9 +15,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from leat._causes import handling
+from leat._causes import Handling
 from leat._decoders import Decoder, decoding
-from leat._django import renew_after, renewed_connections
+from leat._django import renew, renew_after
 from leat._errors import Error, Stop, decisive, reason
 from leat._http import connection_lost, unreachable
 from leat._message import Message, pauses
@@ -35,6 +36,9 @@ TOKEN_WITHIN = 5.0
 """for how many seconds a token function that lacks its secret is retried, before the first connection"""
 GRACE = 10.0
 """how long async handlers may go on after the end was asked for"""
+
+Outcome = tuple[object, BaseException | None]
+"""what a plain handler has returned, and what it has raised"""
 
 
 @dataclass(eq=False, slots=True)
@@ -119,6 +123,11 @@ class Reader(ABC):
         self.token_refused = False
         """whether the broker has refused the token since the latest connection began"""
 
+        self.has_runs = False
+        """whether a handler's thread may take the next message by itself, until the reader stops"""
+        self.lock = _thread.RLock()
+        """guards ready, behind and running against such threads. Unlike threading's, it stays a real lock under gevent,
+        so its holder must not wait for anything, not even for a log handler"""
         self.ready: deque[Item] = deque()
         self.behind: dict[str, deque[Item]] = {}
         self.running: dict[Item, asyncio.Task[BaseException | None]] = {}
@@ -214,7 +223,8 @@ class Reader(ABC):
 
     def stop(self) -> None:
         if not self.stopped.done():
-            self.stopped.set_result(None)
+            with self.lock:
+                self.stopped.set_result(None)
             self.changed.set()
             self.loop.call_later(GRACE, self._hurry)
 
@@ -350,30 +360,44 @@ class Reader(ABC):
 
     def drop(self, match: Callable[[Item], bool] = lambda _: True) -> list[Item]:
         """Removes the messages that match and still wait for a handler."""
-        waiting = [*self.ready, *itertools.chain.from_iterable(self.behind.values())]
-        self.ready.clear()
-        self.behind = {item.lane: deque() for item in self.running if item.lane is not None}
         dropped = []
-        for item in waiting:
-            if match(item):
-                dropped.append(item)
-            else:
-                self.push(item)
+        with self.lock:
+            waiting = self.waiting()
+            self.ready.clear()
+            self.behind = {item.lane: deque() for item in self.running if item.lane is not None}
+            for item in waiting:
+                if match(item):
+                    dropped.append(item)
+                else:
+                    self.push(item)
         return dropped
+
+    def waiting(self) -> list[Item]:
+        """Returns the messages that no handler has taken."""
+        with self.lock:
+            return [*self.ready, *itertools.chain.from_iterable(self.behind.values())]
+
+    def free_lane(self, lane: str) -> None:
+        """Lets the next message of a lane follow the one that has been handled."""
+        if behind := self.behind[lane]:
+            self.ready.append(behind.popleft())
+        else:
+            del self.behind[lane]
 
     def start(self) -> None:
         """Gives waiting messages to handlers that are free."""
-        while self.ready and self.handlers < self.work.concurrency and not self.stopped.done():
-            if self.handlers and (self.alone or self.ready[0].alone):
-                return
-            if self.ready[0].until <= time.time():
-                return
-            batch = self._take()
-            task = asyncio.create_task(self._handle_unless_ending(batch))
-            task.add_done_callback(functools.partial(self._done, batch))
-            self.running.update(dict.fromkeys(batch, task))
-            self.handlers += 1
-            self.alone = batch[0].alone
+        with self.lock:
+            while self.ready and self.handlers < self.work.concurrency and not self.is_ending():
+                if self.handlers and (self.alone or self.ready[0].alone):
+                    return
+                if self.ready[0].until <= time.time():
+                    return
+                batch = self._take()
+                task = asyncio.create_task(self._handle_unless_ending(batch))
+                task.add_done_callback(functools.partial(self._done, batch))
+                self.running.update(dict.fromkeys(batch, task))
+                self.handlers += 1
+                self.alone = batch[0].alone
 
     def _take(self) -> list[Item]:
         """Returns the next batch. The messages of a lane are in order."""
@@ -399,8 +423,11 @@ class Reader(ABC):
             task.cancel()
 
     async def _handle_unless_ending(self, batch: list[Item]) -> BaseException | None:
-        """Other tasks run between start and the first step of this one, and may have ended the reader."""
-        if not self.is_ending():
+        """Other tasks run between start and the first step of this one, and may have ended the reader.
+
+        But a run may have handled later messages by now, which could not be committed without this one.
+        """
+        if self.has_runs or not self.is_ending():
             return await self.handle(batch)
         for item in batch:
             item.cancelled = True
@@ -408,16 +435,19 @@ class Reader(ABC):
 
     async def handle(self, batch: list[Item]) -> BaseException | None:
         """Calls the handler, and returns what it raises."""
+        return await self.invoke(batch, self.call_plain)
+
+    async def invoke(self, batch: list[Item], call_plain: Callable[[list[Item]], Outcome]) -> BaseException | None:
+        """Awaits an async handler, or has a thread call a plain one through call_plain."""
         if batch[0].undecodable and not self.decode:
             return batch[0].undecodable
         try:
-            cause = batch[0].message.id if self.client._auto_cause and not self.work.max_batch else None
-            with handling(self.client, cause, batch[0].message.log):
-                if self.threads:
-                    result, error = await self._in_thread(self.threads, batch)
-                    if error is not None:
-                        return stop_or(error)
-                else:
+            if self.threads:
+                result, error = await self._in_thread(self.threads, batch, call_plain)
+                if error is not None:
+                    return stop_or(error)
+            with self._handling(batch[0].message):
+                if not self.threads:
                     result = self._call(batch)
                 if inspect.isawaitable(result):
                     await result
@@ -426,22 +456,31 @@ class Reader(ABC):
             return stop_or(error)
         return None
 
+    def _handling(self, message: Message) -> Handling:
+        cause = message.id if self.client._auto_cause and not self.work.max_batch else None
+        return Handling(self.client, cause, message.log)
+
     def _call(self, batch: list[Item]) -> object:
         messages = self.decoded(batch, self.decode) if self.decode else [item.message for item in batch]
         return self.work.handle(messages if self.work.max_batch else messages[0]) if messages else None
 
-    async def _in_thread(self, threads: Threads, batch: list[Item]) -> tuple[object, BaseException | None]:
-        def call() -> tuple[object, BaseException | None]:
+    def call_plain(self, batch: list[Item]) -> Outcome:
+        """Calls a plain handler on the present thread."""
+        try:
+            renew()
             try:
-                with renewed_connections():
+                with self._handling(batch[0].message):
                     return self._call(batch), None
-            except BaseException as error:  # return the exception, since a future cannot raise StopIteration
-                return None, error
+            finally:
+                renew()
+        except BaseException as error:  # return the exception, since a future cannot raise StopIteration
+            return None, error
 
+    async def _in_thread(self, threads: Threads, batch: list[Item], call: Callable[[list[Item]], Outcome]) -> Outcome:
         for item in batch:
             item.in_thread = True
         try:
-            return await threads.run(call)
+            return await threads.run(functools.partial(call, batch))
         except RuntimeError as error:  # there is no thread, for which the messages are not to blame
             for item in batch:
                 item.cancelled = True
@@ -460,13 +499,11 @@ class Reader(ABC):
             self.fail(error)
         self.finish(batch, error)
         self.handlers -= 1
-        for item in batch:
-            del self.running[item]
-        for lane in dict.fromkeys(item.lane for item in batch if item.lane is not None):
-            if behind := self.behind[lane]:
-                self.ready.append(behind.popleft())
-            else:
-                del self.behind[lane]
+        with self.lock:
+            for item in batch:
+                del self.running[item]
+            for lane in dict.fromkeys(item.lane for item in batch if item.lane is not None):
+                self.free_lane(lane)
         self.start()
         self.changed.set()
 

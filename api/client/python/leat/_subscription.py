@@ -1,8 +1,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import functools
+import inspect
 import itertools
+import time
 import uuid
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -12,7 +15,7 @@ from leat._errors import Error, Stop, is_release, refusal
 from leat._failures import NEEDS, EndedInBatch, Withdrawn, until_given_up
 from leat._finished import Finished
 from leat._message import Message, read
-from leat._reader import Item, Reader, Work, log
+from leat._reader import Item, Outcome, Reader, Work, log
 from leat._transport import is_transient
 from leat._versions import EventStore
 from leat.types import StreamMessage, SubscribedFrame
@@ -24,6 +27,9 @@ WINDOW = 1000
 """the maximum number of received but unhandled messages"""
 ACK_GAP = 0.005
 """the least time between acks that count as commits, so that a busy subscription sends one for many messages"""
+RUN = 0.005
+"""for how long a thread takes further messages by itself, in seconds. Then other greenlets get their turn, and the
+event loop has to show that it is not blocked, since only it hears of a pause"""
 SNOOZE_WARNING = (
     "snoozes and releases are only for queues: in a stream, they count as failures. "
     "Wait in the handler, or give the point a longer backoff and more attempts"
@@ -39,6 +45,10 @@ class Subscription(Reader):
     """Reads a stream, and commits what was handled.
 
     In a group, each partition has a lease, and its own progress. Without a group, there is only the lease "".
+
+    A change of threads costs more than most plain handlers. So after a success, the handler's thread finishes the
+    message and takes the next one, as the event loop would. Such a run holds one message at a time: the others stay
+    in the buffer, where a pause, a reset or an erasure finds them. self.lock also guards the progress.
     """
 
     listed = "messages"
@@ -52,6 +62,9 @@ class Subscription(Reader):
             raise ValueError(NEEDS)
         super().__init__(client, "/v1/streams/{name}/subscribe", work, parameters)
         self.report_failures = report_failures
+        self.has_runs = self.threads is not None and work.max_batch is None
+        self.wake_due = False
+        """whether the event loop is about to look at the progress of runs"""
         self.parameters["handover"] = True if parameters["point"] else None
         self.leaving: set[str] = set()
         """lost leases whose partitions wait for this member's handlers"""
@@ -144,16 +157,17 @@ class Subscription(Reader):
             self.progress = {lease: deque() for lease in ([""] if leases is None else leases)}
             self.handled = {}
             self.received, self.committed, self.moved = self.seen, 0, False
-        self._accept([], self.seen)
+        with self.lock:
+            self._accept([], self.seen)
 
     def _note_pause(self, reason: str) -> None:
-        if reason and reason != self.paused:
+        before, self.paused = self.paused, reason
+        if reason and reason != before:
             log.warning("%s: waiting, because the point %s is paused: %s", self.name(), self.point, reason)
-        elif self.paused and not reason:
+        elif before and not reason:
             log.info("%s: the point %s was resumed", self.name(), self.point)
             self.resumed.set_result(None)
             self.resumed = self.loop.create_future()
-        self.paused = reason
 
     def start(self) -> None:
         if not self.paused:
@@ -187,9 +201,9 @@ class Subscription(Reader):
 
     def _withdraw(self) -> None:
         """Gives up the messages received so far: none is started or retried any more."""
-        self.drop()
         if not self.withdrawn.done():
             self.withdrawn.set_result(None)
+        self.drop()
 
     async def _serve(self, socket: Socket) -> None:
         try:
@@ -222,7 +236,7 @@ class Subscription(Reader):
     async def await_room(self) -> None:
         # Without a point, a new connection continues after the buffered messages, and would add a window to them.
         while not self.point and not self.stopped.done():
-            sizes = [len(item.message.raw) for item in itertools.chain(self.ready, *self.behind.values())]
+            sizes = [len(item.message.raw) for item in self.waiting()]
             if len(sizes) <= WINDOW // 2 and sum(sizes) <= self.window_bytes // 2:
                 return
             self.changed.clear()
@@ -233,9 +247,11 @@ class Subscription(Reader):
             case "messages" | "heartbeat" if "next" in frame:
                 self._note_pause(frame.get("paused", ""))
                 self.window_full |= frame.get("windowFull", False)
-                self._accept(frame.get("messages", []), frame["next"])
+                with self.lock:
+                    self._accept(frame.get("messages", []), frame["next"])
             case "erased":
-                self._replace(frame["messages"])
+                with self.lock:
+                    self._replace(frame["messages"])
             case "assigned":
                 self._assign(frame["leases"])
             case "committed" | "error" if "offset" in frame:
@@ -266,7 +282,7 @@ class Subscription(Reader):
     def _replace(self, messages: list[StreamMessage]) -> None:
         """Replaces buffered messages with their erased form. Each keeps its place, so none is skipped or repeated."""
         erased = {fields["messageId"]: fields for fields in messages}
-        for item in itertools.chain(self.running, self.ready, *self.behind.values()):
+        for item in itertools.chain(self.running, self.waiting()):
             old = item.message
             if fields := erased.get(old.id):
                 lease = {"lease": old.fields["lease"]} if "lease" in old.fields else {}
@@ -292,8 +308,8 @@ class Subscription(Reader):
 
     def _assign(self, leases: list[str]) -> None:
         """Takes the partitions that this member of a group has now."""
-        self._note_role(bool(leases))
         self.drop(lambda item: item.message.fields["lease"] not in leases)
+        self._note_role(bool(leases))
         self.leaving = self.progress.keys() - set(leases)
         self.progress |= {lease: deque() for lease in leases if lease not in self.progress}
         self.changed.set()
@@ -306,16 +322,63 @@ class Subscription(Reader):
 
     async def handle(self, batch: list[Item]) -> BaseException | None:
         self.erased.clear()
-        if not (batch := [item for item in batch if item.message not in self.finished]):
+        withdrawn = self.withdrawn
+        if self.has_runs and self._may_run(batch[0], withdrawn):
+            result = await self._call_handler(batch, functools.partial(self._call_run, withdrawn))
+            if self.report_failures and result is not None:
+                result = await self._retry(batch[0], result, withdrawn)
+        elif batch := [item for item in batch if item.message not in self.finished]:
+            result = await (self._apply_policy(batch, withdrawn) if self.report_failures else self._call_handler(batch))
+        else:
             return None
-        result = await (self._apply_policy(batch) if self.report_failures else self._call_handler(batch))
         for item in batch:
             if result is None and not item.given_up:
                 self.finished.add(item.message)
         return result
 
-    async def _apply_policy(self, batch: list[Item]) -> BaseException | None:
-        withdrawn = self.withdrawn
+    def _may_run(self, item: Item, withdrawn: asyncio.Future[None]) -> bool:
+        """Returns whether a message needs nothing but a call of the handler."""
+        if self.paused or withdrawn.done() or item.undecodable or item.message in self.finished:
+            return False
+        return not (self.revoked and tenure(item) in self.revoked)
+
+    def _call_run(self, withdrawn: asyncio.Future[None], batch: list[Item]) -> Outcome:
+        """Handles a run in the handler's thread. Returns the outcome of its last message, which stays in the batch."""
+        until = time.monotonic() + RUN
+        while True:
+            outcome = result, error = contextvars.copy_context().run(self.call_plain, batch)
+            if error is not None:
+                if not self.report_failures:  # the other threads must not go on until the event loop has heard of it
+                    self.stop_requested = True
+                return outcome
+            unfinished = result is not None and inspect.isawaitable(result)
+            if unfinished or time.monotonic() >= until or not self._take_next(batch, withdrawn):
+                return outcome
+            if not self.wake_due:  # the next handler may be slow, and must not delay the acks of those before it
+                self.wake_due = True
+                self.loop.call_soon_threadsafe(self.loop.call_later, ACK_GAP, self._wake)
+
+    def _take_next(self, batch: list[Item], withdrawn: asyncio.Future[None]) -> bool:
+        """Finishes the message of a batch, and puts the next one in its place. If there is none, it does neither."""
+        with self.lock:
+            item = batch[0]
+            source = self.ready or (item.lane is not None and self.behind[item.lane])
+            if not source or self.is_ending() or not self._may_run(following := source[0], withdrawn):
+                return False
+            self.finished.add(item.message)
+            self._complete(item)
+            if item.lane is not None:
+                self.free_lane(item.lane)
+            self.running[following], batch[0], following.in_thread = self.running[item], following, True
+            del self.running[item]
+            self.ready.popleft()
+            return True
+
+    def _wake(self) -> None:
+        self.wake_due = False
+        self.changed.set()
+
+    async def _apply_policy(self, batch: list[Item], withdrawn: asyncio.Future[None]) -> BaseException | None:
         for item in batch:
             item.given_up = tenure(item) in self.revoked
         batch = [item for item in batch if not item.given_up]
@@ -330,20 +393,27 @@ class Subscription(Reader):
             if tenure(item) in self.revoked:
                 item.given_up = True
                 continue
-            attempt = functools.partial(self._attempt, item, withdrawn)
-            stream = self.parameters["name"]
-            result = await until_given_up(
-                self.client, stream, self.point, item.message, attempt, self.stopped, withdrawn
-            )
-            if isinstance(result, Withdrawn):
-                item.given_up = True
-                if not withdrawn.done():
-                    self.revoked.add(tenure(item))
-            elif isinstance(result, Stop):
+            result = await self._retry(item, await self._attempt(item, withdrawn), withdrawn)
+            if isinstance(result, Stop):
                 stop = result
             elif result is not None:
                 return result
         return stop
+
+    async def _retry(
+        self, item: Item, first: BaseException | None, withdrawn: asyncio.Future[None]
+    ) -> BaseException | None:
+        """Applies the point's failure policy to the result of a message's first attempt."""
+        stream, retry = self.parameters["name"], functools.partial(self._attempt, item, withdrawn)
+        result = await until_given_up(
+            self.client, stream, self.point, item.message, first, retry, self.stopped, withdrawn
+        )
+        if not isinstance(result, Withdrawn):
+            return result
+        item.given_up = True
+        if not withdrawn.done():
+            self.revoked.add(tenure(item))
+        return None
 
     async def _attempt(self, item: Item, withdrawn: asyncio.Future[None]) -> BaseException | None:
         try:
@@ -352,8 +422,10 @@ class Subscription(Reader):
             return error
         return await self._call_handler([item])
 
-    async def _call_handler(self, batch: list[Item]) -> BaseException | None:
-        result = await super().handle(batch)
+    async def _call_handler(
+        self, batch: list[Item], call_plain: Callable[[list[Item]], Outcome] | None = None
+    ) -> BaseException | None:
+        result = await self.invoke(batch, call_plain or self.call_plain)
         if result is not None and not self.snooze_logged and is_release(result):
             self.snooze_logged = True
             log.warning("%s: %s", self.name(), SNOOZE_WARNING)
@@ -363,19 +435,25 @@ class Subscription(Reader):
         if isinstance(error, EndedInBatch):
             return
         if error is None:
-            for item in batch:
-                item.done = True
-                self._advance(item.message.fields.get("lease", ""))
+            with self.lock:
+                for item in batch:
+                    self._complete(item)
         elif not batch[0].cancelled or isinstance(error, Exception):
             self.fail(error)
             if self.work.concurrency > 1 and error is not self.failure:  # the caller gets only the first failure
                 log.warning("%s: offset %d failed too", self.name(), batch[0].message.offset, exc_info=error)
 
+    def _complete(self, item: Item) -> None:
+        item.done = True
+        self._advance(item.message.fields.get("lease", ""))
+
     async def _hand_over(self, socket: Socket) -> bool:
         """Gives up a lost partition on which no handler works, and returns whether there was one."""
-        if any(item.message.generation < self.split_at for item in self.running):
+        with self.lock:
+            running = list(self.running)
+        if any(item.message.generation < self.split_at for item in running):
             return False  # a message from before a split may be in any partition now
-        busy = {item.message.fields["lease"].partition(":")[0] for item in self.running}
+        busy = {item.message.fields["lease"].partition(":")[0] for item in running}
         for lease in self.leaving:
             if lease.partition(":")[0] in busy:
                 continue
@@ -400,7 +478,7 @@ class Subscription(Reader):
         if self.auto and self.stopped.done():  # make the last commit explicit, to get it confirmed
             self.auto, self.told = False, self.began
         acked, eager = False, self.auto or self.window_full
-        for lease, next in list(self.handled.items()):
+        for lease, next in self.handled.copy().items():
             if not self.group:
                 next = min(next, self.seen)
             unreported = next - self.told.get(lease, 0)

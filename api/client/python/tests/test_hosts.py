@@ -295,6 +295,37 @@ def test_under_gevent_handlers_are_greenlets_of_the_program(start: Start) -> Non
     assert program.end() == (0, [], "")
 
 
+def test_under_gevent_a_subscription_shares_its_thread_and_stops_within_a_run(start: Start) -> None:
+    program = start(
+        """
+        import gevent, _thread
+        from leat._signals import readers
+        stream, seen, turns, home = QUEUE + ".stream", [], [], _thread.get_native_id()
+
+        def handle(message):
+            query()
+            assert _thread.get_native_id() == home
+            seen.append(message.offset)
+            if message.offset == 10:
+                gevent.spawn(lambda: turns.append(len(seen)))
+            if 10 <= message.offset < 20:
+                gevent.monkey.get_original("time", "sleep")(0.001)  # does not yield
+            if message.offset == 50:
+                os.kill(os.getpid(), signal.SIGTERM)
+                while not all(reader.is_ending() for reader in readers):
+                    time.sleep(0.001)
+
+        client.declare(stream, kind="stream")
+        client.transact({"publish": [{"channel": stream, "messages": [{"payload": n} for n in range(100)]}]})
+        gevent.spawn(client.subscribe, stream, handle, point="p", concurrency=2).get(timeout=60)
+        assert seen == list(range(51)) and turns[0] < 20, (seen, turns)
+        assert client.call("GET", "/v1/streams/{name}/points/p", name=stream)["next"] == 51
+        """,
+        first=GEVENT + DJANGO,
+    )
+    assert program.end() == (0, [], "")
+
+
 @pytest.mark.parametrize("kind", ["sync", "gevent"])
 def test_gunicorn_publishes_and_consumes_after_its_fork(start: Start, kind: str) -> None:
     application = """

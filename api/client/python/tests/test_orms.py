@@ -360,10 +360,12 @@ def test_the_connection_behind_an_orm_works_with_a_cursor(model: ReadModel, inbo
     assert model.sql(APPLIED) == queued(model) == [0, 1, 2]
 
 
-def test_a_django_worker_renews_its_connection(model: ReadModel) -> None:
+@pytest.mark.parametrize("kind", ["queue", "stream"])
+def test_a_django_worker_renews_its_connection(model: ReadModel, kind: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("leat._subscription.RUN", 60)  # also between the messages of one run
     s, sessions = model.stage, list[int]()
     queue = s.channel + ".jobs"
-    s.api.declare(queue, policy={"maxDeliveries": 1})
+    s.api.declare(queue, kind=kind, policy={"maxDeliveries": 1} if kind == "queue" else {})
 
     def handle(message: leat.Message) -> None:
         try:
@@ -384,7 +386,10 @@ def test_a_django_worker_renews_its_connection(model: ReadModel) -> None:
     django_connection(model.url)
     for order in "", "kill", "age", "stop":
         s.api.publish(queue, order)
-    s.api.consume(queue, handle)
+    if kind == "queue":
+        s.api.consume(queue, handle)
+    else:
+        s.api.subscribe(queue, handle, start="earliest")
     assert 0 not in sessions and [*map(sessions.index, sessions)] == [0, 0, 2, 3]
 
 
