@@ -18,7 +18,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/api"
 	"leat/eventstore"
 	"leat/migrations/dbtest"
 )
