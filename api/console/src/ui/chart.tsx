@@ -95,9 +95,11 @@ export function Chart({
 /** Follows the theme of the system, which may change while a page is open. */
 function useDark(): boolean {
   const [theme] = useState(() => matchMedia('(prefers-color-scheme: dark)'))
-  const [dark, setDark] = useState(theme.matches)
+  // Only the first render reads matches. If it is read just after a change, Chromium fires no event for that.
+  const [dark, setDark] = useState(() => theme.matches)
   useEffect(() => {
     const follow = () => setDark(theme.matches)
+    follow()
     theme.addEventListener('change', follow)
     return () => theme.removeEventListener('change', follow)
   }, [])
