@@ -1,0 +1,351 @@
+// What holds for the dialogs of all commands. A new one needs an entry in dialogsOf.
+
+import { glob, readFile } from 'node:fs/promises'
+import { basename, join } from 'node:path'
+import type { Locator, Page } from '@playwright/test'
+import { type Broker, expect, hold, phone, test } from './broker'
+
+interface Visit {
+  at: string
+  button: string
+  /** A text of the button's table row, if the page has several such buttons. */
+  row?: string
+  /** For a form that edits something. */
+  edit?: {
+    /** A PATCH that somebody else sends after the page has loaded, and what the form must then show. */
+    elsewhere: [path: string, body: object]
+    shows: [field: string, value: string]
+    /** A field that the user fills in, and the whole request that follows. */
+    fill: [field: string, value: string]
+    sends: object
+  }
+  /** For a command that removes its own button: the result, which must stay. */
+  result?: string
+}
+
+/** Returns the components that have a Command, as "file Component", and whether that edits something. */
+async function dialogsInSource(): Promise<Record<string, boolean>> {
+  const found: Record<string, boolean> = {}
+  for await (const file of glob(join(import.meta.dirname, '../src/**/*.tsx'))) {
+    for (const part of (await readFile(file, 'utf8')).split(/^(?=(?:export )?(?:default )?(?:function|const) )/m)) {
+      const name = `${basename(file, '.tsx')} ${/(?:function|const) (\w+)/.exec(part)?.[1]}`
+      for (const [n, command] of part
+        .split(/<Command\s/)
+        .slice(1)
+        .entries()) {
+        found[n === 0 ? name : `${name} ${n + 1}`] = /^\s*edits$/m.test(command)
+      }
+    }
+  }
+  return found
+}
+
+/** Brings a broker into a state in which every command is offered. */
+async function prepare(broker: Broker) {
+  await broker.api('POST', '/v1/config/apply', {
+    channels: {
+      jobs: { policy: { lease: '1h', retry: { baseDelay: '1h' } } },
+      orders: { mode: 'fifo' },
+      mails: { policy: { deadLetterTo: 'errors', deadLetterKeep: false } },
+      prices: { kind: 'stream' },
+      ...Object.fromEntries(['errors', 'nightly', 'copies'].map((name) => [name, {}])),
+    },
+    links: [{ source: 'jobs', target: 'copies', enabled: false }],
+    schedules: { yearly: { cron: '0 0 1 7 *', channel: 'jobs', payload: 1 } },
+  })
+  const one = async (channel: string, more = {}) => (await broker.publish(channel, { payload: 1, ...more }))[0]
+  await one('nightly')
+  await broker.age('3 hours')
+  const dead = await one('orders', { routingKey: 'ann' })
+  await broker.fail('orders', 1, { action: 'deadLetter' })
+  await one('mails')
+  await broker.fail('mails', 1, { action: 'deadLetter' })
+  const forwarded = (await broker.api('GET', '/v1/queues/errors/messages')).messages[0].messageId
+  const purged = await one('jobs')
+  await broker.api('POST', '/v1/queues/jobs/purge', {})
+  await one('jobs')
+  await broker.fail('jobs', 1, { action: 'retry' })
+  const running = await one('jobs')
+  await broker.api('POST', '/v1/queues/jobs/poll', {}, 'worker')
+  const delayed = await one('jobs', { delay: '1h' })
+  await broker.publish('prices', { payload: 1 }, { payload: 2 }, { payload: 3 })
+  await broker.api('PUT', point, { from: 'earliest' })
+  await broker.api('PATCH', point, { maxAttempts: 1 })
+  await broker.api('POST', `${point}/fail`, { offset: 0, reason: 'no account' })
+
+  const interrupt = new AbortController()
+  const body = JSON.stringify({ source: 'prices', target: 'copies', rate: 1 })
+  const headers = { 'Content-Type': 'application/json', Accept: 'application/x-ndjson' }
+  await fetch(`${broker.url}/v1/republishes`, { method: 'POST', headers, body, signal: interrupt.signal })
+  interrupt.abort()
+
+  await expect.poll(async () => (await broker.api('GET', '/v1/consumers?channel=jobs')).consumers.length).toBe(2)
+  const link = (await broker.api('GET', '/v1/links')).links[0].id
+  broker.token = (await broker.api('POST', '/v1/users', { name: 'ann', role: 'admin', token: true })).token
+  await broker.api('POST', '/v1/users', { name: 'bob', role: 'admin', token: true })
+  return { dead, forwarded, purged, running, delayed, link }
+}
+
+const point = '/v1/streams/prices/points/cache'
+
+/** How to reach each dialog. Those that remove something come after the others that need it. */
+function dialogsOf({
+  dead,
+  forwarded,
+  purged,
+  running,
+  delayed,
+  link,
+}: Awaited<ReturnType<typeof prepare>>): Record<string, Visit> {
+  const queue = '/channels/jobs'
+  const settings = `${queue}?tab=settings`
+  const letters = '/dead-letters?channel=orders'
+  const points = '/channels/prices?tab=points&point=cache'
+  const [waiting, inFlight] = [`/messages/${delayed}`, `/messages/${running}`]
+  return {
+    'overview_expect MarkExpected': { at: '/', button: 'Mark as expected', row: 'nightly' },
+    'declare Declare': { at: '/channels', button: 'Declare a channel' },
+    'audit LastSeal': { at: '/audit', button: 'Seal now' },
+
+    'pause Pause': { at: queue, button: 'Pause' },
+    'queue_now RetryNow': { at: queue, button: 'Retry now' },
+    'queue_now CancelKey': { at: queue, button: 'Cancel by key' },
+    'queue_now Purge': { at: queue, button: 'Purge' },
+    'queue_consumers Relieve': { at: queue, button: 'Release' },
+
+    'dead_letter_messages Recover': { at: letters, button: 'Recover all' },
+    'dead_letter_messages Purge': { at: letters, button: 'Purge all' },
+    'circuits_close Close': { at: '/channels/orders', button: 'Close all' },
+    'circuits Open': { at: '/channels/orders', button: 'Open a circuit' },
+    'return ReturnAll': { at: '/channels/errors?tab=messages', button: 'Return all' },
+    'return MoveAll': { at: '/channels/errors?tab=messages', button: 'Move all' },
+
+    'return ReturnOne': { at: `/messages/${forwarded}`, button: 'Return' },
+    'return MoveOne': { at: `/messages/${forwarded}`, button: 'Move' },
+    'message_correct Correct': { at: `/messages/${dead}`, button: 'Correct' },
+    'restore Restore': { at: `/messages/${purged}`, button: 'Restore' },
+    'message_commands TakeAway': { at: inFlight, button: 'Revoke lease' },
+    'message_commands CancelRunning': { at: inFlight, button: 'Cancel running job' },
+    'message_commands DeliverNow': { at: waiting, button: 'Deliver now' },
+    'message_commands Cancel': { at: waiting, button: 'Cancel message' },
+    'message_commands Change': {
+      at: waiting,
+      button: 'Change',
+      edit: {
+        elsewhere: [`/v1/queues/jobs/messages/${delayed}`, { priority: 7 }],
+        shows: ['Priority', '7'],
+        fill: ['Deliver it in', '2h'],
+        sends: { delay: '2h' },
+      },
+    },
+
+    'settings DeleteChannel': { at: settings, button: 'Delete channel' },
+    'settings ChangePolicy': {
+      at: settings,
+      button: 'Change settings',
+      edit: {
+        elsewhere: ['/v1/channels/jobs', { policy: { maxDeliveries: 7 } }],
+        shows: ['Max deliveries', '7'],
+        fill: ['Lease', '2h'],
+        sends: { policy: { lease: '2h' } },
+      },
+    },
+    'links Declare': { at: settings, button: 'Declare a link' },
+    'links Change': {
+      at: settings,
+      button: 'Change',
+      edit: {
+        elsewhere: [`/v1/links/${link}`, { enabled: true, rewriteKey: 'old' }],
+        shows: ['State', 'true'],
+        fill: ['Other routing key', 'new'],
+        sends: { rewriteKey: 'new' },
+      },
+    },
+    'links Delete': { at: settings, button: 'Delete', row: 'copies', result: 'The link is deleted.' },
+    'schedules RunNow': { at: settings, button: 'Run now' },
+    'schedules Delete': { at: settings, button: 'Delete', row: 'yearly', result: 'The schedule is deleted.' },
+
+    'stream_points Create': { at: points, button: 'Create' },
+    'stream_points Skip': { at: points, button: 'Skip' },
+    'stream_points Move': { at: points, button: 'Reset' },
+    'point_wait PointWait': {
+      at: points,
+      button: 'Expected wait',
+      edit: {
+        elsewhere: [point, { expectedWait: '30s' }],
+        shows: ['Messages may wait for', '30s'],
+        fill: ['Messages may wait for', '2h'],
+        sends: { expectedWait: '2h' },
+      },
+    },
+    'stream_points Scale': {
+      at: points,
+      button: 'Scale',
+      edit: {
+        elsewhere: [point, { partitions: 2 }],
+        shows: ['Partitions', '2'],
+        fill: ['Partitions', '4'],
+        sends: { partitions: 4 },
+      },
+    },
+    'stream_points Detail': { at: points, button: 'Delete', result: 'The point is deleted.' },
+
+    'republish Plan': { at: '/republish?source=prices&target=jobs', button: 'Start the republish' },
+    'republish List': { at: '/republish?source=prices&target=jobs', button: 'Resume', result: 'republished.' },
+
+    'users Create': { at: '/users', button: 'Create a user' },
+    'users NewToken': { at: '/users', button: 'New token', row: 'bob' },
+    'users Tokens': { at: '/users', button: 'Revoke', row: 'bob', result: 'The token is revoked.' },
+    'users Alter': {
+      at: '/users',
+      button: 'Change',
+      row: 'bob',
+      edit: {
+        elsewhere: ['/v1/users/bob', { role: 'application', disabled: true }],
+        shows: ['Role', 'application'],
+        fill: ['Permissions', 'read:prices'],
+        sends: { permissions: [{ rights: ['read'], channels: 'prices' }] },
+      },
+    },
+    'users Delete': { at: '/users', button: 'Delete', row: 'bob', result: 'bob is deleted.' },
+  }
+}
+
+const fieldsOf = (dialog: Locator) => dialog.locator('input:not([type=hidden]), select, textarea')
+
+const valuesOf = (dialog: Locator) =>
+  fieldsOf(dialog).evaluateAll((all: HTMLInputElement[]) => all.map((one) => (one.type === 'checkbox' ? one.checked : one.value)))
+
+/** Runs in the page, and gives every field another value. */
+function scramble(fields: (HTMLInputElement | HTMLSelectElement)[]): void {
+  for (const field of fields) {
+    if (field instanceof HTMLSelectElement) {
+      field.selectedIndex = (field.selectedIndex + 1) % field.length
+    } else if (field.type === 'checkbox') {
+      field.click()
+    } else {
+      field.value += '1'
+    }
+    field.dispatchEvent(new Event('input', { bubbles: true }))
+    field.dispatchEvent(new Event('change', { bubbles: true }))
+  }
+}
+
+async function check(page: Page, broker: Broker, { button, row, edit, result }: Visit): Promise<void> {
+  const dialog = page.getByRole('dialog')
+  const place = row ? page.getByRole('row').filter({ hasText: row }) : page.getByRole('main')
+  const opener = place.getByRole('button', { name: button, exact: true })
+  const [dismiss, confirm] = [dialog.locator('footer > [type=button]'), dialog.locator('[type=submit]')]
+  const field = (name: string) =>
+    dialog
+      .locator('.field')
+      .filter({ has: page.getByText(name, { exact: true }) })
+      .locator('input, select, textarea')
+
+  if (edit) {
+    await broker.api('PATCH', ...edit.elsewhere)
+  }
+  await opener.click()
+  await expect(confirm).toBeEnabled()
+  const first = await valuesOf(dialog)
+  if (first.length > 0) {
+    await fieldsOf(dialog).evaluateAll(scramble)
+    expect(await valuesOf(dialog)).not.toEqual(first)
+    await dismiss.click()
+    await opener.click()
+    await expect.poll(() => valuesOf(dialog), 'what was abandoned is forgotten').toEqual(first)
+  }
+  if (edit) {
+    await expect(field(edit.shows[0])).toHaveValue(edit.shows[1])
+    await field(edit.fill[0]).fill(edit.fill[1])
+    const [request] = await Promise.all([page.waitForRequest((sent) => sent.method() === 'PATCH'), confirm.click()])
+    expect(request.postDataJSON()).toEqual(edit.sends)
+    await expect(dismiss).toHaveText('Close')
+  }
+  if (result) {
+    await confirm.click()
+    await expect(dismiss).toHaveText('Close')
+    await expect(opener).toHaveCount(0)
+    await expect(dialog).toContainText(result)
+  }
+  await dismiss.click()
+}
+
+test('every dialog begins from the current state, and sends only what was changed', async ({ page, own: broker }) => {
+  test.slow()
+  const dialogs = Object.entries(dialogsOf(await prepare(broker)))
+  expect(Object.fromEntries(dialogs.map(([name, { edit }]) => [name, !!edit]))).toEqual(await dialogsInSource())
+
+  await page.request.post(`${broker.url}/v1/session`, { headers: { Authorization: `Bearer ${broker.token}` } })
+  await page.addInitScript(() => Object.assign(window, { setInterval: () => 0 })) // without polls, a page keeps its old state
+  for (const [name, visit] of dialogs) {
+    await test.step(name, async () => {
+      if (page.url() !== broker.url + visit.at) {
+        await page.goto(broker.url + visit.at)
+      }
+      await check(page, broker, visit)
+    })
+  }
+})
+
+test('a dialog shows a refusal, an unknown outcome or a result, and sends once', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/outcomes', {})
+  await page.setViewportSize(phone)
+  await page.goto('/channels/outcomes?tab=settings')
+  const dialog = page.getByRole('dialog')
+  const [confirm, alert] = [dialog.locator('[type=submit]'), dialog.locator('footer').getByRole('alert')]
+  const open = () => page.getByRole('button', { name: 'Change settings' }).click()
+  let sent = 0
+  let lose = false
+  await page.route('**/v1/channels/outcomes', async (route) => {
+    const changes = route.request().method() === 'PATCH'
+    sent += Number(changes)
+    await (changes && lose ? route.fetch().then(() => route.abort()) : route.fallback())
+  })
+
+  await open()
+  await confirm.click()
+  await expect(dialog).toContainText('You have changed nothing.')
+  await page.keyboard.press('Escape')
+
+  await open()
+  await dialog.getByLabel('Lease', { exact: true }).fill('soon')
+  await confirm.dblclick({ delay: 100 })
+  await expect(alert).toBeInViewport({ ratio: 1 })
+  await expect(alert).not.toContainText('unknown')
+  expect(sent).toBe(1)
+
+  // The preview leaves out what somebody else has changed since the dialog opened.
+  await broker.api('PATCH', '/v1/channels/outcomes', { policy: { maxDeliveries: 7 } })
+  await dialog.getByLabel('Lease', { exact: true }).fill('2m')
+  await expect(dialog.getByRole('table').locator('code')).toHaveText(['policy.lease'])
+  lose = true
+  await confirm.click()
+  await expect(alert).toContainText('The outcome is unknown.')
+
+  lose = false
+  await confirm.dblclick({ delay: 100 })
+  await expect(dialog).toContainText('The settings hold now.')
+  await expect(alert).toHaveCount(0)
+  expect(sent).toBe(3)
+})
+
+test('a running command keeps its dialog, and the next one begins with the form', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/escapes', {})
+  await broker.publish('escapes', { payload: 1 })
+  await page.goto('/channels/escapes')
+  const dialog = page.getByRole('dialog')
+  await page.getByRole('button', { name: 'Purge' }).click()
+  const release = await hold(page, '**/purge')
+  await dialog.getByRole('button', { name: 'Purge' }).click()
+  for (let presses = 0; presses < 3; presses++) {
+    await page.keyboard.press('Escape')
+    await expect(page.locator('dialog:modal')).toContainText('Running…')
+  }
+  release()
+  await expect(dialog).toContainText('1 message left the queue.')
+  await page.keyboard.press('Escape')
+  await broker.publish('escapes', { payload: 2 }, { payload: 3 })
+  await page.getByRole('button', { name: 'Purge' }).click()
+  await expect(dialog).toContainText('2 ready')
+})
