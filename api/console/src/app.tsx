@@ -1,9 +1,9 @@
 import { QueryClientProvider } from '@tanstack/preact-query'
 import { Suspense } from 'preact/compat'
-import { useEffect, useRef } from 'preact/hooks'
+import { useEffect, useRef, useState } from 'preact/hooks'
 import { Link, Route, Router, Switch, useLocation } from 'wouter-preact'
 import { useBrowserLocation, useSearch } from 'wouter-preact/use-browser-location'
-import { address, call, type Schemas } from './api'
+import { address, call, type Refusal, type Schemas } from './api'
 import { queries, useGet } from './live'
 import { LogIn } from './log_in'
 import { Session, someChannel, useRights } from './rights'
@@ -49,6 +49,15 @@ const useEncodedLocation: typeof useBrowserLocation = () => {
 }
 
 const useEncodedSearch = () => encoded(useSearch())
+
+function isDecodable(path: string): boolean {
+  try {
+    decodeURIComponent(path)
+    return true
+  } catch {
+    return false
+  }
+}
 
 export function App() {
   return (
@@ -124,7 +133,7 @@ function Shell({ session }: { session: Schemas['Session'] }) {
       </nav>
       <main id="main" tabIndex={-1}>
         <Suspense fallback={<Loading />}>
-          <Switch>
+          <Switch location={isDecodable(path) ? path : '/nowhere'}>
             {Object.entries(pages).map(([at, component]) => (
               <Route key={at} path={at} component={component} />
             ))}
@@ -191,15 +200,27 @@ function Person({ session }: { session: Schemas['Session'] }) {
   return (
     <span class="person">
       {session.user} <small>{session.role}</small>
-      <button
-        type="button"
-        onClick={async () => {
-          await call('delete', '/v1/session', {})
-          await queries.resetQueries()
-        }}
-      >
+      <LogOut />
+    </span>
+  )
+}
+
+function LogOut() {
+  const [error, setError] = useState<Refusal>()
+  async function logOut() {
+    const fault: Refusal | undefined = await call('delete', '/v1/session', {}).catch((fault) => fault)
+    if (fault && fault.status !== 401) {
+      setError(fault)
+    } else {
+      await queries.resetQueries()
+    }
+  }
+  return (
+    <>
+      <button type="button" onClick={logOut}>
         Log out
       </button>
-    </span>
+      {error && <small role="alert">You may still be logged in. {error.message}</small>}
+    </>
   )
 }

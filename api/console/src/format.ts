@@ -61,6 +61,8 @@ export function moment(at: string | Date): string {
 
 /** Values of <input type="datetime-local">, which are in the time zone of the browser. */
 export const timeField = {
+  /** The bounds make a year invalid until it has all four digits. */
+  attributes: { type: 'datetime-local', step: 1, min: '1000-01-01T00:00', max: '9999-12-31T23:59:59', required: true } as const,
   read: (value: string) => (value ? new Date(value).toISOString() : undefined),
   write: (at: string | Date) => moment(at).replace(' ', 'T'),
 }

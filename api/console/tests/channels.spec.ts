@@ -89,6 +89,8 @@ test('a name may have any characters', async ({ page, broker }) => {
   await expect(page.getByText('{"x":1}').first()).toBeVisible()
   await page.goto(`/log?channel=${encodeURIComponent(name)}`)
   await expect(page.getByRole('row', { name: /message .* published/ })).toBeVisible()
+  await page.goto('/channels/%E0')
+  await expect(page.getByRole('heading', { name: 'There is no such page' })).toBeVisible()
 })
 
 test('a graph of 1,500 channels is explored by search and neighbourhood', async ({ page, own: broker }) => {

@@ -95,6 +95,7 @@ test('an error queue lists where its messages failed, and returns them', async (
   expect(await readyIn(broker, 'all.errors')).toBe(4)
 
   await page.setViewportSize(phone)
+  await expectFits(page) // the list, with its reasons
   await page.goto('/channels/all.errors')
   await runCommand(page, 'Return all', '4 ready messages', '2 messages returned: 1 to all.billing, 1 to all.parcels.')
   const staying = dialog.getByRole('table', { name: 'Messages that stay' })

@@ -82,7 +82,9 @@ test('follow the copies of a message, and take one away from a stuck consumer', 
   await expect(page.getByText('removed it from life.mail')).toBeVisible()
 
   await broker.api('POST', '/v1/erase', { messageIds: [origin] })
-  await expect(page.getByText('erased its payload and headers')).toBeVisible()
+  await expect(page.getByText('erased its payload and headers')).not.toContainText('The log still has it.')
+  await expect(page.getByRole('region', { name: 'Content' })).toContainText('The payload and the headers were erased.')
+  await expect(page.getByRole('button', { name: /Copy|Restore/ })).toHaveCount(0)
 })
 
 test('search on where a search has ended, and by exact fields', async ({ page, broker }) => {
@@ -121,8 +123,8 @@ test('download a proof that verifies without the broker', async ({ page, broker 
   await page.getByRole('link', { name: 'Download a proof' }).click()
   const file = await download
   expect(file.suggestedFilename()).toBe(`proof-${payment}.json`)
-  const { keys } = await broker.api('GET', '/v1/log/checkpoint')
-  expect(await broker.leat('verify', '--proof', await file.path(), '--key', keys[0])).toContain('is valid')
+  const [key] = await Promise.all([page.waitForEvent('download'), page.getByRole('link', { name: 'public key' }).click()])
+  expect(await broker.leat('verify', '--proof', await file.path(), '--key', await key.path())).toContain('is valid')
 })
 
 test('the history of a long job folds its lease extensions, reaches its end, and blames nobody before', async ({

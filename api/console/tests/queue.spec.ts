@@ -26,6 +26,8 @@ test('a queue now: what it holds, who works on it, and the commands', async ({ p
   await expectFits(page)
 
   await page.getByRole('button', { name: 'Pause' }).click()
+  await page.getByLabel('Reason').fill('  ')
+  await expect(page.locator('dialog input:invalid')).toBeVisible()
   await page.getByLabel('Reason').fill('the bank is down')
   await page.getByRole('dialog').getByRole('button', { name: 'Pause' }).click()
   await expect(page.getByText('now.orders is paused.')).toBeVisible()
@@ -177,7 +179,9 @@ test('a queue as it was, event by event, at a time, and without commands', async
   await expect(rows).toHaveCount(2)
   await page.getByRole('slider').press('Home') // the beginning of the slider is before the queue was declared
   await expect(page.getByText('There was no channel "past.jobs"')).toBeVisible()
-  await page.getByLabel('Exact time').fill('2199-01-01T00:00:00')
+  await page.getByLabel('Exact time').fill('2020-01-01T00:00')
+  await page.getByLabel('Exact time').pressSequentially('12122199') // each digit makes another time, or none
+  await expect(page.getByLabel('Exact time')).toHaveValue('2199-12-12T00:00')
   await page.getByLabel('Exact time').press('Enter')
   await expect(page.getByText('That time is in the future')).toBeVisible()
 })

@@ -87,7 +87,7 @@ test('a message is published by hand, and the lines beside it publish the same',
   await publish.getByLabel('Headers').fill(JSON.stringify(headers))
   await publish.getByLabel('Priority').fill('7')
   await publish.getByLabel('Delay').fill('1h30m')
-  await publish.getByLabel('TTL').fill('48h')
+  await publish.getByLabel('TTL').fill('2d')
   await publish.getByLabel('Dedup ID').fill(nasty)
   await publish.getByRole('button', { name: 'Publish' }).click()
   const id = await publish.getByRole('status').getByRole('link').textContent()
@@ -152,6 +152,28 @@ test('a text goes through an exchange, and the page says where it went', async (
   const { messages } = await broker.api('GET', '/v1/streams/try.b/messages')
   const got = messages.map((m: { payloadBase64: string }) => Buffer.from(m.payloadBase64, 'base64').toString())
   expect(got).toEqual(texts.flatMap((text) => [text, text, text, text]))
+})
+
+test('a double click publishes once, a lost response is no failure, and a polled message waits', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/try.once', {})
+  const { publish, take } = await openTry(page, 'try.once')
+  await publish.getByRole('button', { name: 'Publish' }).dblclick({ delay: 100 })
+  await expect(publish.getByRole('status')).toContainText('is published')
+  await page.route('**/try.once/messages', (route) => route.fetch().then(() => route.abort()))
+  await publish.getByRole('button', { name: 'Publish' }).click()
+  await expect(publish.getByRole('alert')).toContainText('The outcome is unknown.')
+  await expect(publish.getByRole('status')).toBeEmpty()
+  expect((await broker.api('GET', '/v1/channels/try.once')).counts.ready).toBe(2)
+
+  await take.getByRole('button', { name: 'Poll one message' }).click()
+  await take.getByRole('link').click()
+  await page.goBack()
+  await page.reload()
+  await expect(take.getByRole('figure', { name: 'Payload' })).toContainText('4711')
+  await take.getByRole('button', { name: 'Settle' }).click()
+  await expect(take.getByText('is acked')).toBeVisible()
+  await page.reload()
+  await expect(take.getByRole('button', { name: 'Poll one message' })).toBeVisible()
 })
 
 test('a message is taken by hand, and settled in every way', async ({ page, broker }) => {

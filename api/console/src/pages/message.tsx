@@ -8,7 +8,7 @@ import { useGet } from '../live'
 import { dataOf, type Event } from '../ui/event'
 import { Gaps } from '../ui/gaps'
 import { Loading, Note, Omitted, Page, Refused, Response, Section } from '../ui/page'
-import { Content } from '../ui/payload'
+import { Content, isErased } from '../ui/payload'
 import { Facts } from '../ui/table'
 import { Ago, ChannelLink, channelPath, deadKinds, gist, leftByReturn, MessageLink, State, Trace } from '../ui/value'
 import { Commands } from './message_commands'
@@ -49,12 +49,14 @@ function Story({ of: message }: { of: Message }) {
   const { events, complete, error } = useHistory(message, own, alone)
   const origin = members.find((m) => m.messageId === message.originMessageId && m !== own)?.events ?? events
   const parent = members.find((m) => m.messageId === own?.parentMessageId)
+  const erasure = origin.find((e) => e.kind === 'message.erased') // the origin has the payload of its copies, too
+  const erased = !!erasure || isErased(message)
   const failed = state === 'dead' || own?.forwarded?.outcome === 'failed'
   return (
     <Page
       title={`Message ${id}`}
       about={<State of={state} cancelled={message.cancelled} moved={own} />}
-      actions={<Commands of={message} member={own} parent={parent} />}
+      actions={<Commands of={message} member={own} parent={parent} erased={erased} />}
     >
       {family.error && !alone && <Refused error={family.error} />}
       {events.length > 0 && (
@@ -62,10 +64,11 @@ function Story({ of: message }: { of: Message }) {
           <Now
             of={message}
             member={own}
+            erased={erased}
             events={complete ? events : []}
             copies={members.filter((m) => m.parentMessageId === id)}
           />{' '}
-          <Erased events={origin} />
+          {erasure && <Erased by={erasure} />}
           {own && <Arrival of={own} parent={parent} />}
         </Note>
       )}
@@ -88,7 +91,7 @@ function Story({ of: message }: { of: Message }) {
           {alone && <p class="quiet">Its origin and copies are not here, because you may not read all of their channels.</p>}
           <ProofFile of={id} />
         </Section>
-        <Stored of={message} published={origin[0]} />
+        <Stored of={message} published={origin[0]} erased={erased} />
       </div>
     </Page>
   )
@@ -106,8 +109,17 @@ function causeOf({ state, diedAt }: Message, events: Event[]): Event | undefined
   return fits ? last : undefined
 }
 
+interface NowProps {
+  of: Message
+  member?: Member
+  events: Event[]
+  copies: Member[]
+  erased: boolean
+}
+
 /** Says in a sentence where the message is now, and why. events is its whole history, or empty. */
-function Now({ of, member, events, copies }: { of: Message; member?: Member; events: Event[]; copies: Member[] }) {
+function Now({ of, member, events, copies, erased }: NowProps) {
+  const kept = !erased && ' The log still has it.'
   const last = causeOf(of, events)
   const who = last?.actor && last.actor !== 'leat' ? last.actor : undefined
   const ago = last && <Ago at={last.at} />
@@ -142,7 +154,7 @@ function Now({ of, member, events, copies }: { of: Message; member?: Member; eve
     case 'trimmed':
       return (
         <>
-          The stream <ChannelLink name={of.channel} /> has removed it, because of its retention. The log still has it.
+          The stream <ChannelLink name={of.channel} /> has removed it, because of its retention.{kept}
         </>
       )
     case 'routed':
@@ -192,21 +204,17 @@ function Now({ of, member, events, copies }: { of: Message; member?: Member; eve
       return (
         <>
           {last ? `${who ?? 'The broker'} removed it` : 'It was removed'} from <ChannelLink name={of.channel} /> {ago}
-          {dataOf(last).reason && `: ${dataOf(last).reason}`}. The log still has it.
+          {dataOf(last).reason && `: ${dataOf(last).reason}`}.{kept}
         </>
       )
   }
 }
 
-/** Says that the payload was erased. The origin has the payload of its copies, too. */
-function Erased({ events }: { events: Event[] }) {
-  const erased = events.find((e) => e.kind === 'message.erased')
+function Erased({ by }: { by: Event }) {
   return (
-    erased && (
-      <>
-        {erased.actor} erased its payload and headers <Ago at={erased.at} />. Nobody can bring them back.
-      </>
-    )
+    <>
+      {by.actor} erased its payload and headers <Ago at={by.at} />. Nobody can bring them back.
+    </>
   )
 }
 
@@ -319,7 +327,7 @@ function Family({ of: members, here }: { of: Member[]; here: number }) {
 }
 
 /** The payload and metadata, as published. */
-function Stored({ of, published }: { of: Message; published?: Event }) {
+function Stored({ of, published, erased }: { of: Message; published?: Event; erased: boolean }) {
   const whole = useGet('/v1/messages/{id}', { path: { id: of.messageId } })
   return (
     <Section title="Content">
@@ -346,7 +354,7 @@ function Stored({ of, published }: { of: Message; published?: Event }) {
           Offset: of.offset,
         }}
       />
-      <Response of={whole}>{(message) => <Content of={message} />}</Response>
+      <Response of={whole}>{(message) => <Content of={message} erased={erased} />}</Response>
     </Section>
   )
 }

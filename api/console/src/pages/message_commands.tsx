@@ -13,7 +13,7 @@ type Message = Schemas['StoredMessage']
 type Member = Schemas['LineageMessage']
 
 /** What can be done with a message in its present state. member is its entry in the lineage, and parent that of its source. */
-export function Commands({ of, member, parent }: { of: Message; member?: Member; parent?: Member }) {
+export function Commands({ of, member, parent, erased }: { of: Message; member?: Member; parent?: Member; erased: boolean }) {
   const { channel, routingKey } = of
   const waits = of.state === 'delayed' || of.state === 'ready'
   // If the user may not read the source, only the broker knows whether the message can return.
@@ -39,7 +39,7 @@ export function Commands({ of, member, parent }: { of: Message; member?: Member;
       <MoveOne of={of} />
       <Restore
         label="Restore"
-        over={!['purged', 'expired', 'discarded'].includes(of.state)}
+        over={erased || !['purged', 'expired', 'discarded'].includes(of.state)}
         queue={channel}
         ids={() => [[of.messageId]]}
       />

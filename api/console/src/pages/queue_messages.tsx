@@ -46,6 +46,7 @@ export default function QueueMessages({ channel }: { channel: Schemas['Channel']
         {({ messages, nextCursor }) => (
           <>
             <Table
+              stacked
               label={`Messages of ${name}`}
               head={['Message', 'Routing key', 'State', 'Details', ...(asOf ? ['Now'] : []), 'Published', '#Attempts', 'Payload']}
               empty={
@@ -57,28 +58,30 @@ export default function QueueMessages({ channel }: { channel: Schemas['Channel']
             >
               {messages.map((message) => (
                 <tr key={message.messageId}>
-                  <td>
+                  <td data-label="Message">
                     <MessageLink id={message.messageId} />
                   </td>
-                  <td>
+                  <td data-label="Routing key">
                     <KeyName of={message.routingKey} />
                   </td>
-                  <td>
+                  <td data-label="State">
                     <State of={message.state} />
                   </td>
-                  <td>
+                  <td class="whole">
                     <Details of={message} />
                   </td>
                   {asOf && (
-                    <td>
+                    <td data-label="Now">
                       <Now id={message.messageId} />
                     </td>
                   )}
-                  <td>
+                  <td data-label="Published">
                     <Ago at={message.publishedAt} />
                   </td>
-                  <td class="number">{message.attempts}</td>
-                  <td class="rest">
+                  <td data-label="Attempts" class="number">
+                    {message.attempts}
+                  </td>
+                  <td class="rest whole">
                     <span class="fold">
                       <Beginning of={message} />
                     </span>

@@ -46,11 +46,12 @@ export default function Settings({ channel }: { channel: Schemas['Channel'] }) {
 function ChangePolicy({ name }: { name: string }) {
   const may = useRights()
   const path = { name }
+  const load = (signal: AbortSignal) => call('get', '/v1/channels/{name}', { path }, { signal })
   return (
     <Command
       allowed={may('configure', name)}
       label="Change settings"
-      load={(signal) => call('get', '/v1/channels/{name}', { path }, { signal })}
+      load={load}
       fields={({ policy }) => fieldsOf(policy)}
       edits
       run={async ({ changes }) => {
@@ -61,7 +62,7 @@ function ChangePolicy({ name }: { name: string }) {
       {({ current, changes, field }) => (
         <>
           <PolicyFields of={current} field={field} />
-          <Plan of={{ channels: { [name]: specOf(current, changes) } }} />
+          <Plan of={changes} applied={async (signal) => ({ channels: { [name]: specOf(await load(signal), changes) } })} />
         </>
       )}
     </Command>

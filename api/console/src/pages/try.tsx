@@ -1,15 +1,16 @@
-import { useMutation } from '@tanstack/preact-query'
 import type { ComponentChildren } from 'preact'
-import { useEffect, useState } from 'preact/hooks'
-import { call, type Refusal, type Schemas } from '../api'
+import { useContext, useEffect, useState } from 'preact/hooks'
+import { milliseconds } from '../../../client/typescript/src/duration'
+import { call, knownLog, type Schemas } from '../api'
 import { moment, span } from '../format'
-import { RawJSON } from '../json'
+import { parse, RawJSON, write } from '../json'
 import { faultOf } from '../json_fault'
-import { refresh, useGet } from '../live'
-import { useRights } from '../rights'
+import { useGet } from '../live'
+import { Session, useRights } from '../rights'
 import { Field } from '../ui/command'
 import { Snippets } from '../ui/copy'
-import { Note, Refused, Section } from '../ui/page'
+import { Failure, ignoreDoubleClick, useSending } from '../ui/outcome'
+import { Note, Response, Section } from '../ui/page'
 import { Content } from '../ui/payload'
 import { Facts } from '../ui/table'
 import { ChannelLinks, MessageLink } from '../ui/value'
@@ -21,8 +22,7 @@ type Channel = Schemas['Channel']
 /** Forms to publish and receive a message by hand, next to equivalent code snippets. */
 export default function Try({ channel }: { channel: Channel }) {
   const may = useRights()
-  const session = useGet('/v1/session', {})
-  const secured = !!session.data?.user
+  const secured = !!useContext(Session).user
   return (
     <>
       {may('publish', channel.name) && <Publish channel={channel} secured={secured} />}
@@ -36,30 +36,34 @@ function Action({
   label,
   lines,
   run,
+  ifUnknown,
   children,
 }: {
   label: string
   lines: Lines | undefined
   run: () => Promise<ComponentChildren>
+  /** What to do if the response is lost. */
+  ifUnknown: string
   children: ComponentChildren
 }) {
-  const action = useMutation<ComponentChildren, Refusal>({ mutationFn: run, onSettled: () => refresh() })
+  const { running, result, error, send } = useSending<ComponentChildren>()
   return (
     <div class="beside">
       <form
+        onClickCapture={ignoreDoubleClick}
         onSubmit={(event) => {
           event.preventDefault()
-          action.mutate()
+          send(run)
         }}
       >
         {children}
         <div class="row">
-          <button type="submit" class="main" disabled={action.isPending}>
+          <button type="submit" class="main" disabled={!!running}>
             {label}
           </button>
         </div>
-        <div role="status">{action.data && <Note kind="good">{action.data}</Note>}</div>
-        {action.error && <Refused error={action.error} />}
+        <div role="status">{result && <Note kind="good">{result}</Note>}</div>
+        {error && <Failure error={error}>{ifUnknown}</Failure>}
       </form>
       {lines && <Snippets of={{ ...lines }} />}
     </div>
@@ -77,7 +81,26 @@ const empty: Draft = {
   dedupId: '',
 }
 
-const duration = String.raw`(\d+(\.\d+)?(h|m|s|ms))+`
+const isDuration = (text: string): boolean => text === '' || milliseconds(text) >= 0
+
+/** The attributes of an input that takes a duration. */
+const duration = (text: string) => ({
+  ref: (input: HTMLInputElement | null) =>
+    input?.setCustomValidity(isDuration(text) ? '' : 'Write a duration, such as 10s, 1h30m or 1d.'),
+})
+
+/** Writes a duration in hours, minutes and seconds, which all the languages of the snippets read alike. */
+function spelled(text: string): string {
+  const ms = Math.round(milliseconds(text))
+  const parts = { h: Math.floor(ms / 3_600_000), m: Math.floor(ms / 60_000) % 60, s: (ms % 60_000) / 1000 }
+  return (
+    text &&
+    (Object.entries(parts)
+      .map(([unit, n]) => (n ? n + unit : ''))
+      .join('') ||
+      '0s')
+  )
+}
 
 function Publish({ channel, secured }: { channel: Channel; secured: boolean }) {
   const [written, setWritten] = useState(empty)
@@ -86,6 +109,7 @@ function Publish({ channel, secured }: { channel: Channel; secured: boolean }) {
   // Report a JSON error's line and column in the payload as typed, not in the trimmed copy that is published.
   const noPayload = json && faultOf(draft.payload) ? faultOf(written.payload, 'For a text, change the content type.') : ''
   const noHeaders = draft.headers ? faultOf(draft.headers) : ''
+  const valid = !noPayload && !noHeaders && isDuration(draft.delay) && isDuration(draft.ttl)
   const field = (name: keyof Draft) => ({
     value: written[name],
     onInput: (e: { currentTarget: { value: string } }) => setWritten({ ...written, [name]: e.currentTarget.value }),
@@ -110,7 +134,12 @@ function Publish({ channel, secured }: { channel: Channel; secured: boolean }) {
     <Section title="Publish a message">
       <Action
         label="Publish"
-        lines={noPayload || noHeaders ? undefined : publishLines(channel.name, draft, secured)}
+        lines={
+          valid
+            ? publishLines(channel.name, { ...draft, delay: spelled(draft.delay), ttl: spelled(draft.ttl) }, secured)
+            : undefined
+        }
+        ifUnknown="Look for the message before you publish it again. A dedup ID makes a repetition harmless."
         run={publish}
       >
         <Field name="Payload" hint={noPayload}>
@@ -133,10 +162,10 @@ function Publish({ channel, secured }: { channel: Channel; secured: boolean }) {
           {channel.kind !== 'stream' && (
             <>
               <Field name="Delay">
-                <input {...field('delay')} pattern={duration} placeholder="10s or 1h30m" />
+                <input {...field('delay')} {...duration(draft.delay)} placeholder="10s, 1h30m or 1d" />
               </Field>
               <Field name="TTL">
-                <input {...field('ttl')} pattern={duration} placeholder="never" />
+                <input {...field('ttl')} {...duration(draft.ttl)} placeholder="never" />
               </Field>
             </>
           )}
@@ -188,10 +217,32 @@ function Published({ channel, message, delay }: { channel: Channel; message: Sch
   )
 }
 
+/** A delivery, with the lease that was asked for. Only the page that has polled it has its content. */
+type Held = Schemas['Delivery'] & { lease: string; restored?: boolean }
+
+/** Keeps a delivery for as long as the browser's tab, so that it can be settled after a visit to other pages. */
+function useHeld(queue: string): [Held | undefined, (held?: Held) => void] {
+  const key = write(['delivery', knownLog, useContext(Session).user, queue])
+  const [held, setHeld] = useState(() => {
+    const kept = parse(sessionStorage.getItem(key) ?? 'null') as Held | null
+    return kept && Date.parse(kept.leaseUntil) > Date.now() ? kept : undefined
+  })
+  function keep(next?: Held) {
+    setHeld(next)
+    if (next) {
+      const { payload, payloadBase64, headers, ...rest } = next // an erasure would not reach the browser's storage
+      sessionStorage.setItem(key, write({ ...rest, restored: true }))
+    } else {
+      sessionStorage.removeItem(key)
+    }
+  }
+  return [held, keep]
+}
+
 function Take({ queue, secured }: { queue: Channel; secured: boolean }) {
   const [lease, setLease] = useState('5m')
   const [routingKey, setRoutingKey] = useState('')
-  const [delivery, setDelivery] = useState<Schemas['Delivery']>()
+  const [delivery, setDelivery] = useHeld(queue.name)
   const [settled, setSettled] = useState<ComponentChildren>()
 
   async function take() {
@@ -199,7 +250,7 @@ function Take({ queue, secured }: { queue: Channel; secured: boolean }) {
       path: { name: queue.name },
       body: { max: 1, lease, routingKeys: routingKey ? [routingKey] : undefined },
     })
-    setDelivery(deliveries[0])
+    setDelivery(deliveries[0] && { ...deliveries[0], lease: spelled(lease) })
     setSettled(undefined)
     const { paused } = queue.policy ?? {}
     return deliveries.length === 0 && (paused ? `The queue is paused: ${paused}` : 'No message is ready.')
@@ -212,18 +263,23 @@ function Take({ queue, secured }: { queue: Channel; secured: boolean }) {
         <Taken
           key={delivery.receipt}
           delivery={delivery}
-          lease={lease}
           secured={secured}
+          extended={(leaseUntil) => setDelivery({ ...delivery, leaseUntil })}
           done={(result) => {
             setSettled(result)
             setDelivery(undefined)
           }}
         />
       ) : (
-        <Action label="Poll one message" lines={pollLines(queue.name, lease, routingKey, secured)} run={take}>
+        <Action
+          label="Poll one message"
+          lines={lease && isDuration(lease) ? pollLines(queue.name, spelled(lease), routingKey, secured) : undefined}
+          ifUnknown="A message that it has delivered comes again when the lease ends."
+          run={take}
+        >
           <div class="fields">
             <Field name="Lease" hint="After this time another consumer gets the message.">
-              <input value={lease} onInput={(e) => setLease(e.currentTarget.value)} required pattern={duration} />
+              <input value={lease} onInput={(e) => setLease(e.currentTarget.value)} required {...duration(lease)} />
             </Field>
             <Field name="Routing key" hint="Empty: any message.">
               <input value={routingKey} onInput={(e) => setRoutingKey(e.currentTarget.value)} maxLength={255} />
@@ -249,19 +305,19 @@ const settlements: Record<Settlement, [string, string]> = {
 /** A message that the user has received and not yet settled. */
 function Taken({
   delivery,
-  lease,
   secured,
+  extended,
   done,
 }: {
-  delivery: Schemas['Delivery']
-  lease: string
+  delivery: Held
   secured: boolean
+  extended: (until: string) => void
   done: (result: ComponentChildren) => void
 }) {
+  const may = useRights()
   const [action, setAction] = useState<Settlement>('ack')
   const [reason, setReason] = useState('')
-  const [until, setUntil] = useState(delivery.leaseUntil)
-  const { channel, receipt } = delivery
+  const { channel, receipt, lease } = delivery
   const path = { name: channel }
   const receipts = [receipt]
 
@@ -276,7 +332,7 @@ function Taken({
       return
     }
     if (result.leaseUntil) {
-      setUntil(result.leaseUntil)
+      extended(result.leaseUntil)
       return 'The lease is extended.'
     }
     done(
@@ -294,11 +350,16 @@ function Taken({
           'Routing key': delivery.routingKey || undefined,
           Attempt: delivery.attempt,
           Published: moment(delivery.publishedAt),
-          'Lease ends in': <Left until={until} />,
+          'Lease ends in': <Left until={delivery.leaseUntil} />,
         }}
       />
-      <Content of={delivery} />
-      <Action label="Settle" lines={settleLines(channel, receipt, action, { reason, lease }, secured)} run={settle}>
+      {delivery.restored ? may('read', channel) && <Stored id={delivery.messageId} /> : <Content of={delivery} />}
+      <Action
+        label="Settle"
+        lines={settleLines(channel, receipt, action, { reason, lease }, secured)}
+        run={settle}
+        ifUnknown="It is safe to repeat it."
+      >
         <Field name="What to do with it">
           <select value={action} onChange={(e) => setAction(e.currentTarget.value as Settlement)}>
             {Object.entries(settlements).map(([action, [text]]) => (
@@ -316,6 +377,11 @@ function Taken({
       </Action>
     </>
   )
+}
+
+function Stored({ id }: { id: number }) {
+  const message = useGet('/v1/messages/{id}', { path: { id } })
+  return <Response of={message}>{(message) => <Content of={message} />}</Response>
 }
 
 /** The time that a lease has left. */

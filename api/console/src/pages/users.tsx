@@ -46,24 +46,27 @@ function Users({ editable }: { editable: boolean }) {
       <Response of={users}>
         {({ users }) => (
           <Table
+            stacked
             label="Users"
             head={['Name', 'Role', 'Permissions', 'Since', '']}
             empty="The broker has no users, so everybody who reaches it may do everything. The first user has to be an administrator."
           >
             {users.map((user) => (
               <tr key={user.name}>
-                <td>
+                <td class="lead">
                   <Link href={address('/log', { query: { actor: user.name } })} title="What this user did">
                     {user.name}
                   </Link>
                   {user.disabled && <span class="quiet"> disabled</span>}
                 </td>
-                <td>{user.role}</td>
-                <td>{[...permissionLines(user.permissions), ...user.claims.map((c) => `everybody with ${c}`)].join('; ')}</td>
-                <td>
+                <td data-label="Role">{user.role}</td>
+                <td data-label="Permissions" class="double">
+                  {[...permissionLines(user.permissions), ...user.claims.map((c) => `everybody with ${c}`)].join('; ')}
+                </td>
+                <td data-label="Since">
                   <Ago at={user.createdAt} />
                 </td>
-                <td>
+                <td class="whole">
                   {editable && (
                     <div class="actions">
                       <NewToken user={user.name} />
@@ -86,17 +89,19 @@ function Users({ editable }: { editable: boolean }) {
 
 function Tokens({ of, editable }: { of: Schemas['Token'][]; editable: boolean }) {
   return (
-    <Table label="Tokens" head={['User', 'Label', 'Created', 'Last used', 'Expires', '']} empty="No user has a token.">
+    <Table stacked label="Tokens" head={['User', 'Label', 'Created', 'Last used', 'Expires', '']} empty="No user has a token.">
       {of.map((token) => (
         <tr key={token.id}>
-          <td>{token.user}</td>
-          <td>{token.label || <code>{token.id}</code>}</td>
-          <td>
+          <td class="lead">{token.user}</td>
+          <td data-label="Label" class="whole">
+            {token.label || <code>{token.id}</code>}
+          </td>
+          <td data-label="Created">
             <Ago at={token.createdAt} />
           </td>
-          <td>{token.lastUsedAt ? <Ago at={token.lastUsedAt} /> : 'never'}</td>
-          <td>{token.expiresAt ? <Ago at={token.expiresAt} /> : 'never'}</td>
-          <td>
+          <td data-label="Last used">{token.lastUsedAt ? <Ago at={token.lastUsedAt} /> : 'never'}</td>
+          <td data-label="Expires">{token.expiresAt ? <Ago at={token.expiresAt} /> : 'never'}</td>
+          <td class="whole">
             {editable && (
               <div class="actions">
                 <Command

@@ -1,5 +1,5 @@
 import { useMutation } from '@tanstack/preact-query'
-import { useState } from 'preact/hooks'
+import { useRef, useState } from 'preact/hooks'
 import { useSearchParams } from 'wouter-preact'
 import { call, type Refusal } from '../api'
 import { moment, span as spell, timeField } from '../format'
@@ -133,14 +133,10 @@ export function Past({ of: channel }: { of: string }) {
           </Field>
         </div>
         <SpanChoice />
-        <Field name="Exact time">
-          <input
-            type="datetime-local"
-            step="1"
-            value={timeField.write(drag === undefined ? (asOf ?? new Date(now)) : new Date(now + drag * 1000))}
-            onChangeCapture={(e) => set('asOf', timeField.read(e.currentTarget.value))}
-          />
-        </Field>
+        <ExactTime
+          value={drag === undefined ? (asOf ?? new Date(now)) : new Date(now + drag * 1000)}
+          onChosen={(at) => set('asOf', at)}
+        />
         <div class="row middle">
           <button type="button" disabled={step.isPending} aria-label="Event before" onClick={() => go('before')}>
             ‹ Event
@@ -164,6 +160,34 @@ export function Past({ of: channel }: { of: string }) {
         </p>
       )}
       {step.error && <Refused error={step.error} />}
+    </>
+  )
+}
+
+/** A time that counts once it is confirmed or left. While somebody types, every keystroke makes another time, or none. */
+function ExactTime({ value, onChosen }: { value: string | Date; onChosen: (at?: string) => void }) {
+  const [typed, setTyped] = useState<string>()
+  const input = useRef<HTMLInputElement>(null)
+  function choose() {
+    if (typed && input.current?.validity.valid) {
+      onChosen(timeField.read(typed))
+      setTyped(undefined)
+    }
+  }
+  return (
+    <>
+      <Field name="Exact time">
+        <input
+          ref={input}
+          {...timeField.attributes}
+          value={typed ?? timeField.write(value)}
+          onInput={(e) => setTyped(e.currentTarget.value)}
+          onBlur={choose}
+        />
+      </Field>
+      <button type="submit" onClick={choose}>
+        Show
+      </button>
     </>
   )
 }

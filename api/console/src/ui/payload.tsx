@@ -68,9 +68,9 @@ const headerNames = (of: { headers?: unknown }) => Object.keys(JSON.parse(write(
 
 export const isErased = (of: { headers?: unknown }) => headerNames(of).includes('leat-erased')
 
-/** Shows the payload and the headers of a message. */
-export function Content({ of }: { of: Stored & { headers?: unknown } }) {
-  if (isErased(of)) {
+/** Shows the payload and the headers of a message. erased says that they were erased after they had been fetched. */
+export function Content({ of, erased }: { of: Stored & { headers?: unknown }; erased?: boolean }) {
+  if (erased || isErased(of)) {
     return <p class="empty">The payload and the headers were erased.</p>
   }
   return (

@@ -1,3 +1,4 @@
+import { useState } from 'preact/hooks'
 import type { Schemas } from '../api'
 import { count, timeField } from '../format'
 import { Field } from './command'
@@ -30,18 +31,25 @@ export function Place({ name, value, onChange }: { name: string; value: string; 
           <input type="number" min="0" required value={value} onInput={(e) => onChange(e.currentTarget.value)} />
         </Field>
       )}
-      {kind === 'time' && (
-        <Field name="Time">
-          <input
-            type="datetime-local"
-            step="1"
-            required
-            value={timeField.write(value)}
-            onInput={(e) => onChange(timeField.read(e.currentTarget.value) ?? value)}
-          />
-        </Field>
-      )}
+      {kind === 'time' && <Time value={value} onChange={onChange} />}
     </>
+  )
+}
+
+/** A field that keeps half a time while somebody types it. */
+function Time({ value, onChange }: { value: string; onChange: (value: string) => void }) {
+  const [unfinished, setUnfinished] = useState<string>()
+  return (
+    <Field name="Time">
+      <input
+        {...timeField.attributes}
+        value={unfinished ?? timeField.write(value)}
+        onInput={({ currentTarget: { value: typed, validity } }) => {
+          setUnfinished(validity.valid ? undefined : typed)
+          onChange((validity.valid && timeField.read(typed)) || value)
+        }}
+      />
+    </Field>
   )
 }
 

@@ -1,4 +1,5 @@
 import { keepPreviousData, useQuery } from '@tanstack/preact-query'
+import { milliseconds } from '../../../client/typescript/src/duration'
 import { call, type Refusal, type Schemas } from '../api'
 import { bytes } from '../format'
 import { write as writeJSON } from '../json'
@@ -192,19 +193,12 @@ function read(text: string, type?: string): unknown {
   }
 }
 
-/** The units of time, by how their names begin. */
-const UNIT_SECONDS: Record<string, number> = { w: 604_800, d: 86_400, h: 3600, m: 60, s: 1, ms: 1e-3, mil: 1e-3 }
-
-/** Reads a duration such as 1h30m or "2 days", without its fractions of a millisecond. */
-function seconds(text: string): number {
-  const parts = [...text.toLowerCase().matchAll(/([\d.]+) *(ms|mil|[wdhms])/g)]
-  return parts.reduce((sum, [, n, unit = '']) => sum + Number(n) * (UNIT_SECONDS[unit] ?? 0), 0)
-}
-
 /** Adds what the broker changes by itself: a base delay that comes alone raises a lower maximum. */
 function withRaisedMaxDelay(policy: object | undefined, changes: Changes): Changes {
   const base = changes['retry.baseDelay'] ?? ''
-  return seconds(base) > seconds(write(settingOf(policy, 'retry.maxDelay'))) ? { 'retry.maxDelay': base, ...changes } : changes
+  return milliseconds(base) > milliseconds(write(settingOf(policy, 'retry.maxDelay')))
+    ? { 'retry.maxDelay': base, ...changes }
+    : changes
 }
 
 /** The declaration of a channel with changed settings. */
@@ -216,14 +210,19 @@ export function specOf({ kind, mode, type, policy }: Schemas['Channel'], changes
   return { kind, mode, type, policy: { ...policy, ...Object.fromEntries(changed) } }
 }
 
+type Planned =
+  | { of: Schemas['Configuration']; applied?: undefined }
+  /** For the changes of a form. applied returns them on top of the present state, which others may have changed too. */
+  | { of: object; applied: (signal: AbortSignal) => Promise<Schemas['Configuration']> }
+
 /** Shows what the broker would do with a configuration. Everything else that is declared stays as it is. */
-export function Plan({ of }: { of: Schemas['Configuration'] }) {
+export function Plan({ of, applied }: Planned) {
   const plan = useQuery<Schemas['Plan'], Refusal>({
     queryKey: ['/v1/config/plan', of],
     queryFn: async ({ signal }) => {
       await new Promise((resolve) => setTimeout(resolve, 250)) // debounce typing
       signal.throwIfAborted()
-      return call('post', '/v1/config/plan', { body: of }, { signal })
+      return call('post', '/v1/config/plan', { body: applied ? await applied(signal) : of }, { signal })
     },
     placeholderData: keepPreviousData,
     gcTime: 0,
