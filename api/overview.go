@@ -30,6 +30,17 @@ type Overview struct {
 	PausedSchedules []string `json:"pausedSchedules,omitempty" nullable:"false" doc:"the names of all paused schedules"`
 
 	ErrorQueues []ErrorQueue `json:"errorQueues,omitempty" nullable:"false" doc:"all queues in which messages wait that consumers have failed in other queues, unless those expect LeatFailuresForwarded"`
+
+	ExpectedErrorQueues []ErrorQueue `json:"expectedErrorQueues,omitempty" nullable:"false" doc:"the error queues that errorQueues leaves out, because their failures are expected"`
+
+	Pauses []Pause `json:"pauses,omitempty" nullable:"false" doc:"all paused queues, replication points and schedules"`
+}
+
+// Pause says why a queue, a replication point or a schedule is paused.
+type Pause struct {
+	Kind   string `json:"kind" enum:"queue,point,schedule"`
+	Name   string `json:"name" doc:"a point is named stream/point"`
+	Reason string `json:"reason"`
 }
 
 // Alert is an alert rule whose condition holds.

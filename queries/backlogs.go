@@ -21,6 +21,7 @@ type Backlog struct {
 	Consumers                      int64            // consumers connected to any broker
 	Idle                           *time.Duration   // time since a consumer last received or settled a message; nil if never, or if no message waits
 	Paused                         bool
+	PauseReason                    string
 	Full                           *float64 // share of the limit that is used; nil: there is no limit
 	OpenCircuits                   int64
 	InFlightFor                    time.Duration // age of the oldest unsettled delivery
@@ -128,6 +129,7 @@ select c.name,
        (select coalesce(sum(u.consumers), 0) from leat.queue_uses u where u.channel_id = c.id),
        clock_timestamp() - a.last_seen,
        c.paused <> '',
+       c.paused,
        case when c.limit_messages + c.limit_bytes > 0 then ` + limitUsageSQL + ` end,
        (select count(*) from leat.circuits k where k.channel_id = c.id and k.state <> 'closed'),
        greatest(clock_timestamp() - (select e.at from leat_core.event(n.oldest_delivery) e where n.oldest_delivery is not null), interval '0'),

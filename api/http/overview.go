@@ -39,11 +39,11 @@ func (s *server) getOverview(c *call) error {
 	if state.Rebuilding != nil {
 		return state.Rebuilding
 	}
-	errorQueues, err := state.UnexpectedErrorQueues(c.ctx(), s.Queries)
+	errorQueues, expected, err := state.ErrorQueues(c.ctx(), s.Queries)
 	if err != nil {
 		return err
 	}
-	overview := api.Overview{At: state.Status.Now.UTC(), ErrorQueues: s.errorQueuesOf(c, errorQueues)}
+	overview := api.Overview{At: state.Status.Now.UTC(), ErrorQueues: s.errorQueuesOf(c, errorQueues), ExpectedErrorQueues: s.errorQueuesOf(c, expected)}
 	if s.hasRight(c, access.Read, "") {
 		state.Tasks = s.Tasks.List()
 		if state.Disk, err = s.Disk(c.ctx()); err != nil {
@@ -78,7 +78,29 @@ func (s *server) getOverview(c *call) error {
 			overview.PausedSchedules = append(overview.PausedSchedules, schedule.Name)
 		}
 	}
+	overview.Pauses = pausesOf(state)
 	return c.respond(http.StatusOK, overview)
+}
+
+// pausesOf leaves out the points that a poison message has stopped, because those have an alert.
+func pausesOf(state *alerts.State) (list []api.Pause) {
+	add := func(kind, name, reason string) {
+		if reason != "" {
+			list = append(list, api.Pause{Kind: kind, Name: name, Reason: reason})
+		}
+	}
+	for _, b := range state.Queues {
+		add("queue", b.Queue, b.PauseReason)
+	}
+	for _, p := range state.Points {
+		if !hasStopped(&p) {
+			add("point", p.Stream+"/"+p.Name, p.Paused)
+		}
+	}
+	for _, schedule := range state.Schedules {
+		add("schedule", schedule.Name, schedule.Paused)
+	}
+	return list
 }
 
 func withFirstFindings(list []api.Alert, limit int) []api.Alert {

@@ -60,6 +60,18 @@ func TestForwardedFailuresAreANotice(t *testing.T) {
 	s.sweepUntil(func() bool { return s.overview("").InFlight == 0 && s.ready("errors") >= 6 })
 
 	require.Equal(t, map[string]float64{"payments": 2, "crashes": 1}, valuesOf(s.overview("").Alerts, "LeatFailuresForwarded"))
+
+	// The notice ends when an operator has returned all failures, but not when a consumer of the error queue acks them.
+	forwarded := func() map[string]float64 { return valuesOf(s.overview("").Alerts, "LeatFailuresForwarded") }
+	s.must(200, "POST", "/v1/queues/errors/dead-letters/return", `{"filter":{"from":"payments"}}`)
+	require.Equal(t, map[string]float64{"crashes": 1}, forwarded())
+	s.settleNext("payments", 1, "nack", `,"action":"deadLetter"`)
+	require.Equal(t, map[string]float64{"payments": 3, "crashes": 1}, forwarded())
+	for s.ready("errors") > 0 {
+		s.settleNext("errors", 1, "ack", "")
+	}
+	require.Contains(t, forwarded(), "payments")
+
 	s.letPass(11 * time.Minute)
 	require.Empty(t, valuesOf(s.overview("").Alerts, "LeatFailuresForwarded"))
 }

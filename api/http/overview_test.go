@@ -342,3 +342,26 @@ func TestOverviewReportsAnOutage(t *testing.T) {
 	settle("ack", "")
 	require.Empty(t, overview(s).Alerts)
 }
+
+func TestOverviewSaysWhyThingsArePaused(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.apply(`
+channels:
+  mail: {policy: {paused: repair}}
+  ledger: {kind: stream}
+points: [{stream: ledger, point: nightly}]
+schedules:
+  leap: {cron: "0 3 29 2 *", channel: mail, payload: 1}
+`)
+	s.must(200, "PATCH", "/v1/streams/ledger/points/nightly", `{"paused":"migration"}`)
+	s.must(200, "PATCH", "/v1/schedules/leap", `{"paused":"audit"}`)
+	want := []api.Pause{
+		{Kind: "queue", Name: "mail", Reason: "repair"},
+		{Kind: "point", Name: "ledger/nightly", Reason: "migration"},
+		{Kind: "schedule", Name: "leap", Reason: "audit"},
+	}
+	require.Equal(t, want, s.overview("").Pauses)
+	reader := s.user("reader", "application", may("ledger", "read"))
+	require.Equal(t, want[1:2], read[api.Overview](reader.must(200, "GET", "/v1/overview", "")).Pauses)
+}

@@ -166,5 +166,6 @@ func TestCountsAndOverviewNameErrorQueues(t *testing.T) {
 
 	s.must(200, "PATCH", "/v1/channels/payments", `{"policy":{"expectedAlerts":["LeatFailuresForwarded"]}}`)
 	require.Empty(t, s.overview("").ErrorQueues)
+	require.Equal(t, want, s.overview("").ExpectedErrorQueues)
 	require.Equal(t, want, counted(s, ""))
 }

@@ -7,20 +7,22 @@ import (
 	"leat/queries"
 )
 
-// UnexpectedErrorQueues returns the error queues with messages that consumers have failed in one of the state's queues, unless that queue
-// expects LeatFailuresForwarded. They raise no alert, but wait for somebody's decision.
-func (s *State) UnexpectedErrorQueues(ctx context.Context, q *queries.Queries) ([]queries.ErrorQueue, error) {
-	sources := map[string]bool{}
-	for _, b := range s.Queues {
-		if b.ForwardsDead && !slices.Contains(s.Expectations[b.Queue].Alerts, "LeatFailuresForwarded") {
-			sources[b.Queue] = true
-		}
-	}
-	if len(sources) == 0 {
-		return nil, nil
+// ErrorQueues returns the error queues with messages that consumers have failed in one of the state's queues. They raise no alert, but
+// wait for somebody's decision. One is expected if all those queues expect LeatFailuresForwarded.
+func (s *State) ErrorQueues(ctx context.Context, q *queries.Queries) (unexpected, expected []queries.ErrorQueue, err error) {
+	if !slices.ContainsFunc(s.Queues, func(b queries.Backlog) bool { return b.ForwardsDead }) {
+		return nil, nil, nil
 	}
 	found, err := q.ErrorQueueBacklogs(ctx, "")
-	return slices.DeleteFunc(found, func(queue queries.ErrorQueue) bool {
-		return !slices.ContainsFunc(queue.FailedIn, func(source string) bool { return sources[source] })
-	}), err
+	needsAttention := func(source string) bool {
+		return !slices.Contains(s.Expectations[source].Alerts, "LeatFailuresForwarded")
+	}
+	for _, queue := range found {
+		if slices.ContainsFunc(queue.FailedIn, needsAttention) {
+			unexpected = append(unexpected, queue)
+		} else if len(queue.FailedIn) > 0 {
+			expected = append(expected, queue)
+		}
+	}
+	return unexpected, expected, err
 }
