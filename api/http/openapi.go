@@ -164,7 +164,7 @@ func (r route) parameters(registry huma.Registry) (list []*huma.Param) {
 		list = append(list, p.openAPIParam(registry, "query"))
 	}
 	if r.op.cacheable {
-		list = append(list, parameter{"Cache-Control", reflect.TypeFor[string](), "max-age=5 accepts a response that the broker cached in the last 5 seconds; max-stale=60 accepts a costly one that is up to a minute older; the header Age tells its age"}.
+		list = append(list, parameter{"Cache-Control", reflect.TypeFor[string](), "max-age=5 accepts a response that the broker cached in the last 5 seconds, and max-age=0 only one that it computes after the request has arrived; max-stale=60 accepts a costly one that is up to a minute older; the header Age tells its age"}.
 			openAPIParam(registry, "header"))
 	}
 	for _, p := range r.op.headers {

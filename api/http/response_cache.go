@@ -43,15 +43,54 @@ func (a *cachedResponse) Header() http.Header            { return a.header }
 func (a *cachedResponse) WriteHeader(status int)         { a.status = status }
 func (a *cachedResponse) Write(data []byte) (int, error) { return a.body.Write(data) }
 
-// find returns the cached response if it is within the given max-age, or else nil. A response that was slow to compute
-// may exceed that age by up to the given max-stale, so that the broker spends at most 2% of its time on the same query.
-func (s *responseCache) find(key string, age, stale time.Duration) *cachedResponse {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if a := s.entries[key]; a != nil && time.Since(a.computedAt) <= age+min(stale, maxAgePerComputeTime*a.computeTime) {
-		return a
+// freshness is how old a response may be when a request arrives.
+type freshness struct {
+	arrivedAt time.Time
+	age       time.Duration
+	stale     time.Duration // how much older a response may be that was slow to compute
+}
+
+// accepts reports whether a response is recent enough. The allowance for slow responses lets the broker spend at most 2% of its
+// time on the same query.
+func (f freshness) accepts(a *cachedResponse) bool {
+	return a != nil && f.arrivedAt.Sub(a.computedAt) <= f.age+min(f.stale, maxAgePerComputeTime*a.computeTime)
+}
+
+// get returns a response that is recent enough, and calls compute if there is none. Only one computation runs for a key. Requests
+// that it has begun too early for wait for its end, and then share the next one.
+func (s *responseCache) get(key string, f freshness, compute func() (*cachedResponse, error)) (*cachedResponse, error) {
+	for {
+		s.mu.Lock()
+		response := s.entries[key]
+		s.mu.Unlock()
+		if f.accepts(response) {
+			return response, nil
+		}
+		own := false
+		made, err, _ := s.inFlightRequests.Do(key, func() (any, error) {
+			own = true
+			return s.fill(key, compute)
+		})
+		if err != nil && !own {
+			return s.fill(key, compute) // do not share an error, which may name another user
+		}
+		if response, _ = made.(*cachedResponse); own || f.accepts(response) {
+			return response, err
+		}
 	}
-	return nil
+}
+
+// fill computes a response, and caches it.
+func (s *responseCache) fill(key string, compute func() (*cachedResponse, error)) (*cachedResponse, error) {
+	began := time.Now()
+	response, err := compute()
+	if err != nil {
+		return nil, err
+	}
+	response.computedAt = began
+	response.computeTime = time.Since(began)
+	s.put(key, response)
+	return response, nil
 }
 
 // put caches a response and evicts expired entries.
@@ -79,25 +118,14 @@ func (s *server) serveCached(c *call, run func(*call) error) error {
 	if !c.op.cacheable {
 		return run(c)
 	}
-	age, stale := parseCacheControl(c.r.Header)
-	if age == 0 {
+	wanted, shares := parseCacheControl(c.r.Header)
+	if !shares {
 		return run(c)
 	}
 	key := s.Access.Scope(c.identity) + " " + c.r.URL.EscapedPath() + "?" + c.query.raw.Encode()
-	response := s.responseCache.find(key, age, stale)
-	if response == nil {
-		first := false
-		made, err, _ := s.responseCache.inFlightRequests.Do(key, func() (any, error) {
-			first = true
-			return s.responseCache.runAndCache(key, c, run)
-		})
-		switch {
-		case err != nil && !first:
-			return run(c) // do not share an error, which may name another user
-		case err != nil:
-			return err
-		}
-		response, _ = made.(*cachedResponse)
+	response, err := s.responseCache.get(key, wanted, func() (*cachedResponse, error) { return recordResponse(c, run) })
+	if err != nil {
+		return err
 	}
 	maps.Copy(c.w.Header(), response.header)
 	c.w.Header().Set("Age", strconv.Itoa(int(time.Since(response.computedAt).Seconds())))
@@ -105,38 +133,34 @@ func (s *server) serveCached(c *call, run func(*call) error) error {
 	return nil
 }
 
-// runAndCache runs a handler and caches its response. It continues if the client disconnects, because other requests may be
+// recordResponse runs a handler and returns its response. It continues if the client disconnects, because other requests may be
 // waiting for the result.
-func (s *responseCache) runAndCache(key string, c *call, run func(*call) error) (*cachedResponse, error) {
-	response := &cachedResponse{computedAt: time.Now(), header: http.Header{}}
+func recordResponse(c *call, run func(*call) error) (*cachedResponse, error) {
+	response := &cachedResponse{header: http.Header{}}
 	defer func(w http.ResponseWriter, r *http.Request) {
 		c.w = w
 		c.r = r
 	}(c.w, c.r)
 	c.w = response
 	c.r = c.r.WithContext(context.WithoutCancel(c.ctx()))
-	if err := run(c); err != nil {
-		return nil, err
-	}
-	response.computeTime = time.Since(response.computedAt)
-	s.put(key, response)
-	return response, nil
+	return response, run(c)
 }
 
-// parseCacheControl returns the request's max-age, and the extra staleness allowed for expensive responses. An age of 0 bypasses
-// the cache.
-func parseCacheControl(header http.Header) (age, stale time.Duration) {
+// parseCacheControl returns what a request accepts that arrives now. Without max-age, it bypasses the cache.
+func parseCacheControl(header http.Header) (f freshness, shares bool) {
+	f.arrivedAt = time.Now()
 	for directive := range strings.SplitSeq(strings.Join(header.Values("Cache-Control"), ","), ",") {
 		name, value, _ := strings.Cut(strings.ToLower(strings.TrimSpace(directive)), "=")
 		seconds, err := strconv.ParseUint(value, 10, 31)
 		switch {
 		case name == "no-cache" || name == "no-store" || name == "max-age" && err != nil:
-			return 0, 0
+			return f, false
 		case name == "max-age":
-			age = time.Duration(seconds) * time.Second
+			f.age = time.Duration(seconds) * time.Second
+			shares = true
 		case name == "max-stale":
-			stale = time.Duration(seconds) * time.Second
+			f.stale = time.Duration(seconds) * time.Second
 		}
 	}
-	return age, stale
+	return f, shares
 }

@@ -38,11 +38,15 @@ func TestResponseCache(t *testing.T) {
 	n, age = channels(bob, "Max-Age=60")
 	require.Equal(t, 1, n, "as a moment ago")
 	require.NotEmpty(t, age)
-	for _, own := range []string{"", "max-age=0", "max-age=60, no-cache", "max-age=x", "only-if-cached"} {
+	for _, own := range []string{"", "max-age=60, no-cache", "max-age=x", "only-if-cached"} {
 		n, age = channels(bob, own)
 		require.Equal(t, 2, n, own)
 		require.Empty(t, age)
 	}
+	n, _ = channels(bob, "max-age=0")
+	require.Equal(t, 2, n)
+	n, _ = channels(ada, "max-age=60")
+	require.Equal(t, 2, n, "max-age=0 renews the shared response")
 	n, _ = channels(eve, "max-age=60")
 	require.Zero(t, n)
 	n, _ = channels(admin, "max-age=60")
