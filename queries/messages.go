@@ -27,6 +27,7 @@ type MessagesFilter struct {
 	DiedAfter  time.Time // earliest time of dead-lettering, inclusive; zero selects all
 	DiedBefore time.Time // latest time of dead-lettering, exclusive; zero selects all
 	RoutingKey *string   // nil selects all
+	Consumer   *string   // selects the messages that this consumer has in flight now; nil selects all
 	AsOf       *Moment   // nil means now
 	Cursor     string    // from an earlier page
 	Limit      int       // 1 to MaxLimit; 0 is DefaultLimit
@@ -124,7 +125,7 @@ const (
 	delayedRunsSQL        = `r.state = ` + stmt.Delayed + ` and r.first_id > 0 and coalesce(not r.fifo, false) and coalesce($4::smallint, ` + stmt.Delayed + `) = ` + stmt.Delayed + ` and ` + stateFilterSQL
 	fifoRunsSQL           = `r.state <= ` + stmt.Delayed + ` and r.fifo and exists (select from leat.channels c where c.id = $1 and c.mode = 'fifo') and ` + waitingStateFilterSQL
 	waitingRunsSQL        = `r.state <= ` + stmt.Delayed + ` and ` + waitingStateFilterSQL
-	inFlightRunsSQL       = `r.state = ` + stmt.InFlight + ` and r.first_id > 0 and coalesce($4::smallint, ` + stmt.InFlight + `) = ` + stmt.InFlight
+	inFlightRunsSQL       = `r.state = ` + stmt.InFlight + ` and r.first_id > 0 and coalesce($4::smallint, ` + stmt.InFlight + `) = ` + stmt.InFlight + ` and ` + consumerFilterSQL
 	deadRunsSQL           = `r.state = ` + stmt.Dead + ` and coalesce($4::smallint, ` + stmt.Dead + `) = ` + stmt.Dead + ` and ` + deadLetterCauseFilterSQL + ` and ($8::timestamptz is null or r.died_at >= $8) and ($9::timestamptz is null or r.died_at < $9)`
 	waitingStateFilterSQL = `coalesce($4::smallint, ` + stmt.Ready + `) < ` + stmt.InFlight + ` and ` + stateFilterSQL
 )
@@ -134,6 +135,9 @@ const (
 const deadLetterCauseFilterSQL = `(($7::text[])[1] is null or cause ->> 'reason' = ($7::text[])[1])
       and (($7::text[])[2] is null or leat_core.has_detail(cause, ($7::text[])[2]))
       and (($7::text[])[3] is null or coalesce(cause ->> 'errorClass', '') = ($7::text[])[3])`
+
+// consumerFilterSQL filters by the consumer that follows those three in $7. Its name is cut as in the list of consumers.
+const consumerFilterSQL = `(($7::text[])[4] is null or left(coalesce(r.owner, ''), 200) = left(($7::text[])[4], 200))`
 
 // A due message is ready, even if the sweeper has not moved it yet.
 const (
@@ -204,6 +208,9 @@ func (q *Queries) Messages(ctx context.Context, queue string, f MessagesFilter) 
 	if err != nil {
 		return nil, "", err
 	}
+	if f.Consumer != nil && f.State == "" {
+		f.State = InFlight
+	}
 	state, err := stateNumber(f.State)
 	if err != nil {
 		return nil, "", err
@@ -225,12 +232,15 @@ func (q *Queries) Messages(ctx context.Context, queue string, f MessagesFilter) 
 }
 
 func (f *MessagesFilter) check() error {
-	for field, text := range map[string]*string{"routingKey": f.RoutingKey, "detail": f.Detail, "errorClass": f.ErrorClass} {
+	for field, text := range map[string]*string{"routingKey": f.RoutingKey, "detail": f.Detail, "errorClass": f.ErrorClass, "consumer": f.Consumer} {
 		if text != nil {
 			if err := request.CheckText(field, *text); err != nil {
 				return err
 			}
 		}
+	}
+	if f.Consumer != nil && (f.State != InFlight || f.AsOf != nil) {
+		return request.InvalidField("consumer", "selects messages that are in flight now, so it excludes asOf and other states")
 	}
 	if f.Reason != "" && (f.State != Dead || !eventstore.IsDeathReason(f.Reason)) {
 		return request.InvalidField("reason", "must be one of %s, of dead messages", strings.Join(eventstore.DeathReasons(), ", "))
@@ -251,7 +261,7 @@ func (q *Queries) currentMessages(
 		}
 		sql := messagesSQL
 		args := []any{
-			id, after, limit + 1, state, f.Payload, request.PageBytes(ctx), f.deadLetterCauseArg(),
+			id, after, limit + 1, state, f.Payload, request.PageBytes(ctx), append(f.deadLetterCauseArg(), f.Consumer),
 			stmt.OptionalTime(f.DiedAfter), stmt.OptionalTime(f.DiedBefore),
 		}
 		if f.RoutingKey != nil {

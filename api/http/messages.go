@@ -20,6 +20,7 @@ var peekDoc = operation{
 		asOfParameter(),
 		queryParameter[string]("state", "only messages in this state: ready, delayed, inFlight or dead; default: all"),
 		queryParameter[string]("routingKey", "only messages with this routing key"),
+		queryParameter[string]("consumer", "only the messages that this consumer has in flight; excludes asOf"),
 		payloadParameter, payloadLimitParameter),
 	responses: okResponses[api.MessagePage]("A page of messages."),
 }
@@ -29,6 +30,7 @@ func (s *server) peek(c *call) error {
 	filter := queries.MessagesFilter{
 		State:      parseState(q.keyword("state", "ready", "delayed", inFlightStateName, "dead")),
 		RoutingKey: q.optionalText("routingKey"),
+		Consumer:   q.optionalText("consumer"),
 		Cursor:     q.text("cursor"),
 		Limit:      q.limit(queries.MaxLimit),
 		Payload:    q.payloadLimit(),

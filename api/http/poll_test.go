@@ -56,3 +56,21 @@ func TestPollForAnEmptyListOfKeys(t *testing.T) {
 	s.must(422, "POST", "/v1/queues/q/poll", `{"routingKeys":[]}`)
 	require.Len(t, read[api.PollResult](s.must(200, "POST", "/v1/queues/q/poll", `{"routingKeys":null,"wait":"5s"}`)).Deliveries, 1)
 }
+
+func TestMessagesOfOneConsumer(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("q", `{}`)
+	for range 4 {
+		s.publish("q", `{"payload":1,"routingKey":"k"}`)
+	}
+	s.must(200, "POST", "/v1/queues/q/poll", `{"max":2}`, header{"Leat-Client": "billing"})
+	held := read[api.PollResult](s.must(200, "POST", "/v1/queues/q/poll", `{"max":1}`, header{"Leat-Client": "mailer"})).Deliveries[0]
+	for _, query := range []string{"", "&state=inFlight", "&routingKey=k", "&limit=1"} {
+		page := read[api.MessagePage](s.must(200, "GET", "/v1/queues/q/messages?consumer=mailer"+query, ""))
+		require.Len(t, page.Messages, 1, query)
+		require.Equal(t, held.MessageID, page.Messages[0].MessageID, query)
+		require.Empty(t, page.NextCursor, query)
+	}
+	s.must(422, "GET", "/v1/queues/q/messages?consumer=mailer&state=ready", "")
+}
