@@ -61,6 +61,8 @@ export function address(path: string, input: { path?: object; query?: object } =
 interface Options<T> {
   signal?: AbortSignal
   headers?: Record<string, string>
+  /** Gets the headers of the response. */
+  head?: (headers: Headers) => void
   /** If the command takes many steps, this gets the result so far after each of them. */
   step?: (soFar: T) => void
 }
@@ -106,6 +108,7 @@ export async function callForText<M extends Method, P extends PathOf<M>>(
       body: body === undefined ? undefined : write(body),
     })
     knownLog ??= response.headers.get('Leat-Log') ?? undefined
+    options.head?.(response.headers)
     text = response.ok && options.step ? await lastLine(response, options.step) : await response.text().catch(asCutOff)
   } catch (error) {
     if (options.signal?.aborted) {

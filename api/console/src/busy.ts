@@ -1,5 +1,6 @@
 // The page is aria-busy from a navigation until everything on it has loaded once. Screen readers then announce
-// the finished page instead of its parts, and the browser tests wait for it. Polls and commands do not count.
+// the finished page instead of its parts, and the browser tests wait for it. The refresh after a command counts too. Polls and
+// the commands themselves do not count.
 
 import type { Query } from '@tanstack/preact-query'
 import { useLayoutEffect } from 'preact/hooks'

@@ -15,11 +15,31 @@ export const queries = new QueryClient({
   },
 })
 
+const shared = 5 // seconds for which consoles share a response that is cheap to compute
+
 /**
- * Fetches from the broker and polls while the page is visible, keeping the previous response meanwhile. The broker
- * may serve a cached response up to one polling interval old, or 20 times that if it is expensive, but never one
- * from before a command of this console.
+ * When the user last turned to this page, or ran a command. Whatever they have done until then, in any program and at any
+ * broker, has to be in each response. So only the polls of a page that stays open get responses from the broker's cache.
  */
+let attended = Date.now()
+
+function attend(): void {
+  attended = Date.now()
+}
+
+for (const event of ['pushState', 'popstate', 'focus']) {
+  addEventListener(event, attend)
+}
+document.addEventListener('visibilitychange', attend)
+
+/** The header with which a query accepts a cached response. An expensive one may be 20 polling intervals old. */
+function cacheControl(every: number): Record<string, string> {
+  const since = Math.max(0, Math.floor((Date.now() - attended) / 1000))
+  const age = Math.min(every, shared, since)
+  return every > 0 ? { 'Cache-Control': `max-age=${age}, max-stale=${Math.min(20 * every, since - age)}` } : {}
+}
+
+/** Fetches from the broker and polls while the page is visible, keeping the previous response meanwhile. */
 export function useGet<P extends PathOf<'get'>>(
   path: P,
   input: Input<P, 'get'>,
@@ -27,11 +47,11 @@ export function useGet<P extends PathOf<'get'>>(
 ): UseQueryResult<Output<P, 'get'>, Refusal> {
   return useQuery<Output<P, 'get'>, Refusal>({
     queryKey: [path, input],
-    queryFn: ({ signal }) => {
-      const since = Math.floor((Date.now() - changed) / 1000)
-      const age = Math.min(every, since)
-      const control = `max-age=${age}, max-stale=${Math.min(20 * every, since - age)}`
-      return call('get', path, input, { signal, headers: age > 0 ? { 'Cache-Control': control } : {} })
+    queryFn: async ({ signal }) => {
+      let cachedSeconds = 0
+      const head = (headers: Headers) => (cachedSeconds = Number(headers.get('Age')))
+      const response = await call('get', path, input, { signal, head, headers: cacheControl(every) })
+      return cachedSeconds > 0 ? Object.assign(response as Output<P, 'get'> & object, { cachedSeconds }) : response
     },
     refetchInterval: ({ state }) => intervalOf(every, state.error),
     placeholderData: keepPreviousData,
@@ -74,10 +94,44 @@ export function useFault(query: UseQueryResult<unknown, Refusal>): Refusal | und
   return query.error ?? query.failureReason ?? (late ? overdue : undefined)
 }
 
-let changed = 0 // when refresh was called last
+/** Returns when the broker has read a query's data. That is earlier than its arrival if it came from the cache. */
+export function timeOf({ data, dataUpdatedAt }: UseQueryResult<unknown, Refusal>): number {
+  return dataUpdatedAt - 1000 * ((data as { cachedSeconds?: number } | undefined)?.cachedSeconds ?? 0)
+}
 
-/** Refetches all queries on the page. Call it after a command. */
+/** Reports whether a time lies more than some seconds back, and renders again when it begins to. */
+export function useOlderThan(at: number, seconds: number): boolean {
+  const [, render] = useState(0)
+  const due = at + seconds * 1000
+  const older = due <= Date.now()
+  useEffect(() => {
+    if (!older && Number.isFinite(due)) {
+      const timer = setTimeout(() => render(due), due - Date.now() + 10)
+      return () => clearTimeout(timer)
+    }
+  }, [due, older])
+  return older
+}
+
+let commanded = 0 // when the last command has ended, in this tab or another
+
+/** Reports whether a query's data is from before the user's last command. */
+export const isSuperseded = (query: UseQueryResult<unknown, Refusal>): boolean => query.dataUpdatedAt < commanded
+
+/** Drops what other pages have fetched, and fetches this one's data again. A hidden tab does so when it is shown. */
+async function supersede(): Promise<void> {
+  attend()
+  commanded = Date.now()
+  queries.removeQueries({ predicate: (query) => query.getObserversCount() === 0 })
+  await queries.cancelQueries() // a request that is under way may have been answered before the command
+  await queries.invalidateQueries({ refetchType: document.hidden ? 'none' : 'active' })
+}
+
+const otherTabs = new BroadcastChannel('commands')
+otherTabs.onmessage = supersede
+
+/** Renews the data of all tabs of the console. Call it after a command. */
 export function refresh(): Promise<void> {
-  changed = Date.now()
-  return queries.invalidateQueries()
+  otherTabs.postMessage(null)
+  return supersede()
 }

@@ -10,7 +10,7 @@ type Right = 'configure' | 'publish' | 'consume' | 'cancel' | 'recover' | 'read'
 export const Session = createContext<Schemas['Session']>({ user: '', role: 'application', permissions: [] })
 
 /** Reports whether a pattern matches a name. * is one word between dots, and # is any number of words. */
-function matches(pattern: string, name: string): boolean {
+export function matches(pattern: string, name: string): boolean {
   const words = name.split('.')
   let reached = [true, ...words.map(() => false)] // whether the pattern so far matches the first n words
   for (const part of pattern.split('.')) {

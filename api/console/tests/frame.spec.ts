@@ -1,4 +1,4 @@
-import { eventually, expect, expectAccessible, slowDown, test } from './broker'
+import { eventually, expect, expectAccessible, hold, runCommand, slowDown, test } from './broker'
 
 test('every page of the menu opens, has a title, and has no barriers', async ({ page, own: broker }) => {
   await broker.api('PUT', '/v1/channels/orders', {})
@@ -51,6 +51,73 @@ test('a failed load ends the busy state, and a poll does not begin it', async ({
   // The next poll gets no response. It is also the last one, so the route itself has to report it.
   await new Promise((arrived) => page.route('**/v1/republishes', arrived))
   expect(await page.locator('#app').getAttribute('aria-busy')).toBe('false')
+})
+
+test('no page shows the state from before a command: after a reload, on the way back, or in another tab', async ({
+  page,
+  own: broker,
+}) => {
+  await broker.api('POST', '/v1/config/apply', {
+    channels: { reports: {} },
+    schedules: { yearly: { cron: '0 0 1 7 *', channel: 'reports', payload: 1 } },
+  })
+  // Nothing here retries, because a later poll would hide the fault.
+  const lastRun = () => page.locator('[data-label="Last run"]').textContent()
+  await page.goto(`${broker.url}/schedules`)
+  expect(await lastRun()).toBe('never')
+  await broker.api('POST', '/v1/schedules/yearly/run')
+  await page.reload()
+  expect(await lastRun()).toContain('just now')
+
+  const other = await page.context().newPage()
+  await other.goto(`${broker.url}/channels/reports?tab=history`) // it does not poll
+  await expect(other.getByRole('row', { name: /Created channel/ })).toBeVisible()
+  await page.getByRole('link', { name: 'reports' }).click()
+  await page.getByRole('button', { name: 'Pause', exact: true }).click()
+  await page.getByLabel('Reason').fill('stocktaking')
+  await page.getByRole('dialog').getByRole('button', { name: 'Pause' }).click()
+  await expect(other.getByRole('table')).toContainText('stocktaking')
+  await page.keyboard.press('Escape')
+
+  await runCommand(page, 'Purge', '1 ready', '1 message left the queue')
+  const release = await hold(page, '**/v1/schedules?*')
+  await page.goBack()
+  await expect(page.getByRole('heading', { level: 1 })).toHaveText('Schedules')
+  expect(await page.getByRole('table').count()).toBe(0)
+  release()
+  await expect(page.getByRole('table')).toContainText('removed')
+})
+
+test('old data says so, and is no reason to call all well', async ({ page, own: broker }) => {
+  await page.route('**/v1/overview?*', async (route) => {
+    const response = await route.fetch()
+    await route.fulfill({ response, headers: { ...response.headers(), age: '3600' } })
+  })
+  await page.goto(broker.url)
+  const time = (await page.locator('h1 + .age').textContent())?.replace('As of ', '')
+  expect(Math.round((Date.now() - Date.parse(`${time}Z`)) / 600_000)).toBe(6)
+  await expect(page.getByText('No alert was firing at')).toBeVisible()
+  await page.unrouteAll({ behavior: 'ignoreErrors' })
+  await expect(page.getByText('All is well.')).toBeVisible()
+})
+
+test('what has just happened does not lie in the future', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/clock', {})
+  await broker.publish('clock', { payload: 1 })
+  await broker.api('POST', '/v1/queues/clock/poll', { lease: '10m' })
+  // The page's clock jumps, while its timers stand still as in a hidden tab.
+  await page.clock.setFixedTime(Date.now() - 60_000)
+  await page.addInitScript(() => {
+    const plain = window.setInterval
+    Object.assign(window, { setInterval: (tick: () => void, ms: number) => (ms === 10_000 ? 0 : plain(tick, ms)) })
+  })
+  await page.goto('/channels/clock')
+  const lastSeen = page.locator('[data-label="Last seen"]')
+  await expect(lastSeen).toHaveText(/^in /)
+  await page.clock.setSystemTime(Date.now())
+  await broker.publish('clock', { payload: 2 })
+  await broker.api('POST', '/v1/queues/clock/poll', { lease: '10m' })
+  await expect(lastSeen).toHaveText(/just now|ago/)
 })
 
 test('a filter keeps what is typed as soon as it appears', async ({ page }) => {

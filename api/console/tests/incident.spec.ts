@@ -113,7 +113,7 @@ test('a schedule shows why it skips runs, and is paused and resumed', async ({ p
   await dialog.getByRole('button', { name: 'Pause', exact: true }).click()
   await expect(dialog).toContainText('often is paused')
   await page.goto(broker.url)
-  await expect(page.getByText('Paused: schedule often')).toBeVisible()
+  await expect(page.getByText('Paused: schedule often (audit)')).toBeVisible()
 
   await page.goto(`${broker.url}/schedules`)
   await expect(row).toContainText('Paused: audit')

@@ -96,3 +96,17 @@ test('a filter searches on by itself, and says how far back it is', async ({ pag
   await expect(page.getByRole('table').getByRole('row')).toHaveCount(4)
   await expect(page.getByText('Searching older events')).toBeHidden()
 })
+
+test('the log names the user that was changed, and tells a move from a return', async ({ page, own: broker }) => {
+  await broker.api('POST', '/v1/config/apply', { channels: { errors: {}, work: {} } })
+  const [id] = await broker.publish('errors', { payload: 1 })
+  await broker.api('POST', '/v1/queues/errors/dead-letters/return', { all: true, to: 'work' })
+  broker.token = (await broker.api('POST', '/v1/users', { name: 'ann', role: 'admin', token: true })).token
+  await broker.api('POST', '/v1/users', { name: 'bob', role: 'auditor', token: true })
+  await broker.api('PATCH', '/v1/users/bob', { disabled: true })
+  await page.setExtraHTTPHeaders({ Authorization: `Bearer ${broker.token}` })
+  await page.goto(`${broker.url}/log`)
+  for (const sentence of ['user bob altered by ann', 'token of bob created by ann', `message ${id} moved by test, to work`]) {
+    await expect(page.getByRole('table')).toContainText(sentence)
+  }
+})

@@ -153,6 +153,7 @@ test('marking a reader as expected excuses no other, and a pause says how long i
   const dialog = page.getByRole('dialog')
   const mark = { name: 'Mark as expected' }
 
+  await expect(troubled.filter({ hasText: 'mail' })).toContainText('Paused: repair')
   await troubled.filter({ hasText: 'mail' }).getByRole('button', mark).click()
   await expect(dialog).toContainText('The setting does not end with the pause')
   await dialog.getByRole('button', mark).click()
@@ -164,4 +165,28 @@ test('marking a reader as expected excuses no other, and a pause says how long i
 
   await broker.api('PUT', '/v1/streams/ledger/points/balances', { from: 'earliest' })
   await expect(troubled).toHaveText([/balances/])
+})
+
+test('an error queue stays in sight when its failures are expected, and their return ends the notice', async ({
+  page,
+  own: broker,
+}) => {
+  const policy = { deadLetterTo: 'errors', deadLetterKeep: false }
+  await broker.api('POST', '/v1/config/apply', { channels: { errors: {}, mails: { policy } } })
+  await broker.publish('mails', { payload: 1 })
+  await broker.fail('mails', 1, { action: 'deadLetter' })
+  const rows = (region: string) => page.getByRole('region', { name: region, exact: true }).locator('tbody tr')
+  const expectAlerts = (...expectedAlerts: string[]) => broker.api('PATCH', '/v1/channels/mails', { policy: { expectedAlerts } })
+  await expectAlerts('LeatFailuresForwarded')
+  await page.goto(broker.url)
+  await expect(rows('Expected')).toHaveText([/^errorsError queue with 1 message.*Review failures/, /^mails1 failed message/])
+  await broker.age('2 min')
+  await expect(rows('Needs attention')).toHaveText([/^errorsError queue with 1 message.*Review failures/])
+
+  await expectAlerts()
+  await expect(rows('Needs attention')).toHaveCount(2)
+  await broker.api('POST', '/v1/queues/errors/dead-letters/return', { all: true })
+  const { deliveries } = await broker.api('POST', '/v1/queues/mails/poll', {})
+  await broker.api('POST', '/v1/queues/mails/ack', { receipts: [deliveries[0].receipt] })
+  await expect(page.getByText('All is well.')).toBeVisible()
 })

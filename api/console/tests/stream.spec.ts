@@ -64,11 +64,30 @@ test('the tail of a stream goes on, is filtered, opens messages, and loses nothi
   await expect(page).toHaveURL(/\/messages\/\d+$/)
 })
 
+test('the tail shows a large batch whole, and says what it has no room for', async ({ page, broker }) => {
+  await stream(broker, 'batches')
+  await page.goto('/channels/batches')
+  await page.getByRole('button', { name: 'Pause' }).click()
+  await publish(broker, 'batches', 0, 150)
+  await expect(page.getByText('150 more messages')).toBeVisible()
+  await page.getByRole('button', { name: 'Resume' }).click()
+  await expect.poll(() => shown(page)).toEqual(numbers(0, 150))
+  await publish(broker, 'batches', 150, 300)
+  await expect.poll(() => shown(page)).toEqual(numbers(0, 300))
+
+  await publish(broker, 'batches', 300, 320)
+  await expect.poll(() => shown(page)).toEqual(numbers(20, 320))
+  await expect(page.getByText('20 earlier messages are left out')).toBeVisible()
+  await page.getByRole('button', { name: 'Read from offset 0' }).click()
+  await expect(page.getByRole('button', { name: '{"n":0}', exact: true })).toBeInViewport()
+})
+
 test('the past is read page by page, from an offset, a time or the beginning', async ({ page, broker }) => {
   await stream(broker, 'past')
   await publish(broker, 'past', 0, 500)
   await page.goto('/channels/past')
   await expect.poll(() => shown(page)).toEqual(numbers(450, 500))
+  await expect(page.getByText('Messages before offset 450 are left out.')).toBeVisible()
   await page.getByLabel('Begin at').selectOption('the beginning')
   await page.getByRole('button', { name: 'Show' }).click()
   await expect(page.getByRole('button', { name: '{"n":0}', exact: true })).toBeInViewport()

@@ -5,8 +5,8 @@ import { useGet } from '../live'
 import { useRights } from '../rights'
 import { Command, Field } from '../ui/command'
 import { Copy } from '../ui/copy'
-import { Gaps } from '../ui/gaps'
-import { Note, Page, Refused, Response, Section } from '../ui/page'
+import { Empty } from '../ui/listing'
+import { Note, Omitted, Page, Refused, Response, Section } from '../ui/page'
 import { Facts, Table } from '../ui/table'
 import { Ago } from '../ui/value'
 
@@ -93,10 +93,10 @@ function LastSeal({ of: seal, automatic }: { of?: Schemas['Seal']; automatic?: b
           </p>
         </>
       ) : (
-        <p class="empty">
+        <Empty>
           The log has no seal yet. Seal it now, or{' '}
           {automatic ? 'wait until the broker seals it by itself' : 'start the broker with --seal 1m'}.
-        </p>
+        </Empty>
       )}
     </Section>
   )
@@ -163,7 +163,7 @@ function Verify({ dropped }: { dropped: boolean }) {
         </button>
       </form>
       {check && <Result of={check} dropped={dropped} />}
-      <Gaps of={check?.missing}>Their events cannot be verified.</Gaps>
+      <Omitted of={check} />
       {error && <Refused error={error} />}
     </Section>
   )

@@ -6,7 +6,7 @@ import { Filter, Filters } from '../ui/filters'
 import { Response, Section } from '../ui/page'
 import { useTime } from '../ui/past'
 import { SettingChange } from '../ui/policy'
-import { Pages, Table } from '../ui/table'
+import { Table } from '../ui/table'
 
 const verbs = { create: 'Created', change: 'Changed', delete: 'Deleted', apply: 'Applied' }
 
@@ -23,29 +23,26 @@ export default function ChannelHistory({ channel }: { channel: Schemas['Channel'
         <Filter name="since" label="From" type="datetime-local" />
         <Filter name="until" label="Before" type="datetime-local" />
       </Filters>
-      <Response of={history}>
-        {({ revisions, nextCursor }) => (
-          <>
-            <Table label="Changes" head={['When', 'Who', 'What', 'Settings']} empty="No changes were found.">
-              {revisions.map(({ position, at, actor, action, kind, name, settings = [] }) => (
-                <tr key={position}>
-                  <td>
-                    <time dateTime={at}>{moment(at)}</time>
-                  </td>
-                  <td>{actor}</td>
-                  <td>
-                    {verbs[action]} {kind} {kind !== 'channel' && <code>{name}</code>}
-                  </td>
-                  <td>
-                    {settings.map((change) => (
-                      <SettingChange key={change.setting} of={change} />
-                    ))}
-                  </td>
-                </tr>
-              ))}
-            </Table>
-            <Pages next={nextCursor} />
-          </>
+      <Response of={history} paged>
+        {({ revisions }) => (
+          <Table label="Changes" head={['When', 'Who', 'What', 'Settings']} empty="No changes were found.">
+            {revisions.map(({ position, at, actor, action, kind, name, settings = [] }) => (
+              <tr key={position}>
+                <td>
+                  <time dateTime={at}>{moment(at)}</time>
+                </td>
+                <td>{actor}</td>
+                <td>
+                  {verbs[action]} {kind} {kind !== 'channel' && <code>{name}</code>}
+                </td>
+                <td>
+                  {settings.map((change) => (
+                    <SettingChange key={change.setting} of={change} />
+                  ))}
+                </td>
+              </tr>
+            ))}
+          </Table>
         )}
       </Response>
     </Section>

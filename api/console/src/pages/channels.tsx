@@ -7,8 +7,7 @@ import { useRights } from '../rights'
 import { ChannelTable } from '../ui/channels'
 import { Filter, Filters } from '../ui/filters'
 import { lazy } from '../ui/lazy'
-import { Loading, Note, Page, Response, Tabs } from '../ui/page'
-import { Pages } from '../ui/table'
+import { Loading, Note, OwnChannelsOnly, Page, Response, Tabs } from '../ui/page'
 import { Declare } from './declare'
 
 const Topology = lazy(() => import('./topology'))
@@ -41,6 +40,7 @@ export default function Channels() {
       ) : (
         <List />
       )}
+      <OwnChannelsOnly />
     </Page>
   )
 }
@@ -64,18 +64,16 @@ function List() {
   const input = { search, kind: kind as keyof typeof kinds, sort: sort as keyof typeof orders, cursor, limit: 50, rates: true }
   const channels = useGet('/v1/channels', { query: input }, { every: 5 })
   return (
-    <Response of={channels}>
-      {({ channels, total = 0, nextCursor }) => (
+    <Response of={channels} paged>
+      {({ channels, total = 0 }) => (
         <>
           <ChannelTable
             label="Channels"
             of={channels}
             empty={search || kind ? 'There is no such channel.' : 'There is no channel yet. Declare one.'}
           />
-          <Pages next={nextCursor}>
-            <span class="quiet">{many(total, 'channel')}</span>
-          </Pages>
           {channels.length > 0 && <Legend of={channels} />}
+          <p class="quiet">{many(total, 'channel')}</p>
         </>
       )}
     </Response>

@@ -44,76 +44,71 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
         </>
       }
     >
-      <Response of={circuits}>
-        {({ circuits, nextCursor }) => (
-          <>
-            <Table
-              stacked
-              label="Circuits that are not closed"
-              head={[
-                ...(selects
-                  ? [
-                      box(
-                        'Select all circuits',
-                        circuits.filter((circuit) => may('recover', circuit.channel)),
-                      ),
-                    ]
-                  : []),
-                'Routing key',
-                'Queue',
-                'Circuit',
-                'Since',
-                'Reason',
-                '#Dead letters',
-                'Next probe',
-              ]}
-              empty="No circuit breaker is open. A dead letter in a FIFO queue opens that of its routing key, so that no later message overtakes it."
-            >
-              {circuits.map((circuit) => {
-                const { channel, routingKey, state, openedAt, reason, messageId, deadLetters, probeAt } = circuit
-                return (
-                  <tr key={keyOf(circuit)}>
-                    {selects && (
-                      <td class="pick">
-                        {may('recover', channel) && box(`Select ${routingKey || 'no key'} of ${channel}`, [circuit])}
-                      </td>
+      <Response of={circuits} rest="Choose a queue or a routing key to see others.">
+        {({ circuits }) => (
+          <Table
+            stacked
+            label="Circuits that are not closed"
+            head={[
+              ...(selects
+                ? [
+                    box(
+                      'Select all circuits',
+                      circuits.filter((circuit) => may('recover', circuit.channel)),
+                    ),
+                  ]
+                : []),
+              'Routing key',
+              'Queue',
+              'Circuit',
+              'Since',
+              'Reason',
+              '#Dead letters',
+              'Next probe',
+            ]}
+            empty="No circuit breaker is open. A dead letter in a FIFO queue opens that of its routing key, so that no later message overtakes it."
+          >
+            {circuits.map((circuit) => {
+              const { channel, routingKey, state, openedAt, reason, messageId, deadLetters, probeAt } = circuit
+              return (
+                <tr key={keyOf(circuit)}>
+                  {selects && (
+                    <td class="pick">
+                      {may('recover', channel) && box(`Select ${routingKey || 'no key'} of ${channel}`, [circuit])}
+                    </td>
+                  )}
+                  <td data-label="Routing key">
+                    <KeyName of={routingKey} />
+                  </td>
+                  <td data-label="Queue">
+                    <ChannelLink name={channel} />
+                  </td>
+                  <td data-label="Circuit">
+                    <State of={state} />
+                  </td>
+                  <td data-label="Since">
+                    <Ago at={openedAt} />
+                  </td>
+                  <td class="whole">
+                    {messageId ? (
+                      <>
+                        message <MessageLink id={messageId} /> <Why of={{ reason }} />
+                      </>
+                    ) : (
+                      reason
                     )}
-                    <td data-label="Routing key">
-                      <KeyName of={routingKey} />
-                    </td>
-                    <td data-label="Queue">
-                      <ChannelLink name={channel} />
-                    </td>
-                    <td data-label="Circuit">
-                      <State of={state} />
-                    </td>
-                    <td data-label="Since">
-                      <Ago at={openedAt} />
-                    </td>
-                    <td class="whole">
-                      {messageId ? (
-                        <>
-                          message <MessageLink id={messageId} /> <Why of={{ reason }} />
-                        </>
-                      ) : (
-                        reason
-                      )}
-                      {circuit.counts && <Kinds of={circuit.counts} />}
-                    </td>
-                    <td data-label="Dead letters" class="number">
-                      <Link href={address('/dead-letters', { query: { channel, routingKey, asOf } })}>
-                        {deadLetters === undefined ? 'show' : count(deadLetters)}
-                      </Link>
-                    </td>
-                    <td data-label="Next probe">{probeAt ? <Ago at={probeAt} /> : state === 'open' ? 'never' : 'now'}</td>
-                  </tr>
-                )
-              })}
-            </Table>
-            {nextCursor && (
-              <p class="quiet">These are the first {count(circuits.length)} circuits. Choose a queue to see others.</p>
-            )}
-          </>
+                    {circuit.counts && <Kinds of={circuit.counts} />}
+                  </td>
+                  <td data-label="Dead letters" class="number">
+                    <Link href={address('/dead-letters', { query: { channel, routingKey, asOf } })}>
+                      {deadLetters === undefined ? 'show' : count(deadLetters)}
+                    </Link>
+                  </td>
+                  <td data-label="Next probe">{probeAt ? <Ago at={probeAt} /> : state === 'open' ? 'never' : 'now'}</td>
+                </tr>
+              )
+            })}
+          </Table>
         )}
       </Response>
     </Section>

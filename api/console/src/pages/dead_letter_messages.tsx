@@ -12,7 +12,7 @@ import { ErrorQueues } from '../ui/forwarded'
 import { useAwaited } from '../ui/outdated'
 import { Note, Response, Section } from '../ui/page'
 import { Beginning, Content } from '../ui/payload'
-import { Pages, Table, useSelection } from '../ui/table'
+import { Table, useSelection } from '../ui/table'
 import { Ago, ChannelLink, DeadKind, KeyName, MessageLink, UndoLink, Why } from '../ui/value'
 import { useCircuits } from './circuits'
 import { blockedBy, closeCircuit, closingOf, Expiries, totalOf } from './circuits_close'
@@ -71,33 +71,30 @@ export function Messages({ queue, chosen, counted }: Selection) {
         </>
       }
     >
-      <Response of={page}>
-        {({ deadLetters, nextCursor, errorQueues }) => (
-          <>
-            <Table
-              stacked
-              label="Dead letters"
-              head={[
-                ...(selects ? [box('Select all on this page', deadLetters)] : []),
-                ...['Message', 'Routing key', 'Failed', '#Attempts', ...(why ? ['Reason'] : []), 'Payload'],
-              ]}
-              empty={
-                <>
-                  There are none now. <ErrorQueues names={errorQueues} />
-                </>
-              }
-            >
-              {deadLetters.map((letter) => (
-                <Row
-                  key={letter.messageId}
-                  of={letter}
-                  why={why}
-                  select={selects ? box(`Select message ${letter.messageId}`, [letter]) : undefined}
-                />
-              ))}
-            </Table>
-            <Pages next={nextCursor} />
-          </>
+      <Response of={page} paged>
+        {({ deadLetters, errorQueues }) => (
+          <Table
+            stacked
+            label="Dead letters"
+            head={[
+              ...(selects ? [box('Select all on this page', deadLetters)] : []),
+              ...['Message', 'Routing key', 'Failed', '#Attempts', ...(why ? ['Reason'] : []), 'Payload'],
+            ]}
+            empty={
+              <>
+                There are none now. <ErrorQueues names={errorQueues} />
+              </>
+            }
+          >
+            {deadLetters.map((letter) => (
+              <Row
+                key={letter.messageId}
+                of={letter}
+                why={why}
+                select={selects ? box(`Select message ${letter.messageId}`, [letter]) : undefined}
+              />
+            ))}
+          </Table>
         )}
       </Response>
     </Section>

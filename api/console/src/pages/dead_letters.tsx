@@ -3,7 +3,8 @@ import { address, type Schemas } from '../api'
 import { count, moment } from '../format'
 import { useGet } from '../live'
 import { messagesPath } from '../ui/forwarded'
-import { Page, Response, Section, Tabs } from '../ui/page'
+import { Empty } from '../ui/listing'
+import { OwnChannelsOnly, Page, Response, Section, Tabs } from '../ui/page'
 import { Past } from '../ui/past'
 import { Facts, Table } from '../ui/table'
 import { Ago, ChannelLink, KeyName, Trace, Why } from '../ui/value'
@@ -27,7 +28,7 @@ function GroupOf({ id }: { id: string }) {
       <Response of={found}>
         {({ groups: [group] }) => {
           if (!group) {
-            return <p class="empty">The group of message {id} was not found.</p>
+            return <Empty>The group of message {id} was not found.</Empty>
           }
           const { channel, reason, detail = '', errorClass = '' } = group
           return <Redirect replace to={pathOf({ channel, reason, detail, errorClass })} />
@@ -70,6 +71,7 @@ function DeadLetters() {
       {!asOf && !circuits && <InErrorQueues of={groups.data?.errorQueues} />}
       {channel && !circuits && <Messages key={query.toString()} queue={channel} chosen={chosen} counted={input} />}
       {(channel || circuits) && <Circuits channel={channel} routingKey={routingKey} />}
+      {!channel && <OwnChannelsOnly />}
     </Page>
   )
 }
@@ -173,7 +175,6 @@ function Groups({ of, chosen, byClass }: { of: Schemas['DeadLetterGroups']; chos
           )
         })}
       </Table>
-      {of.groups.length === most && <p class="quiet">These are the largest {most} groups.</p>}
       {!of.complete && (
         <p class="quiet">There are too many dead letters to count them all in a second. Choose a group to see more of it.</p>
       )}

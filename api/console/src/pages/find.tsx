@@ -1,13 +1,14 @@
 import { useEffect, useState } from 'preact/hooks'
 import { Link, useSearchParams } from 'wouter-preact'
 import { call, type Refusal, type Schemas } from '../api'
-import { useBusy } from '../busy'
 import { many, moment } from '../format'
 import { useGet } from '../live'
+import { matches } from '../rights'
+import { useDated } from '../ui/age'
 import { Download } from '../ui/download'
 import { Filter, Filters } from '../ui/filters'
-import { Gaps } from '../ui/gaps'
-import { Omitted, Page, Refused } from '../ui/page'
+import { Listing } from '../ui/listing'
+import { Loading, Omitted, Page, Refused } from '../ui/page'
 import { Table } from '../ui/table'
 import { Ago, ChannelLink, MessageLink, State, Why } from '../ui/value'
 
@@ -87,7 +88,8 @@ function Results({ of: request }: { of: Request }) {
   const [found, setFound] = useState<Schemas['Found']>()
   const [running, setRunning] = useState(true)
   const [error, setError] = useState<Refusal>()
-  useBusy(running && !found) // the page is aria-busy only until the first search result arrives
+  const [began] = useState(Date.now)
+  useDated(found && began)
   useEffect(() => {
     const control = new AbortController()
     const ended = (error?: Refusal) => {
@@ -98,25 +100,25 @@ function Results({ of: request }: { of: Request }) {
     }
     const step = (soFar: Schemas['Found']) => {
       setMessages((before) => [...before, ...soFar.messages])
-      setFound(soFar)
+      setFound((before) => ({ ...soFar, missing: gapsOf(before, soFar) }))
     }
     setRunning(true)
+    setError(undefined)
     call('post', '/v1/find', { body: part }, { signal: control.signal, step }).then(() => ended(), ended)
     return () => control.abort()
   }, [part])
 
-  // If the search text is a number, also look it up as a message id, which may be older than the search range.
-  const id = Number(/^\d+$/.exec(request.text ?? '')?.[0])
-  const byId = useGet('/v1/messages/{id}', { path: { id }, query: { payload: false } }, { enabled: id > 0 }).data
-  const rows = byId && !messages.some((m) => m.messageId === id) ? [byId, ...messages] : messages
+  const byId = useMatchById(request, messages)
+  const rows = byId ? [byId, ...messages.filter((m) => m !== byId)] : messages
   const start = part.until === request.until ? request.since : part.since // the search may have been extended
   const since = found?.since && moment(found.since)
   const none = `No message ${since || request.until ? 'of this time ' : ''}has it.`
   return (
     <>
-      {found && (
+      {running && !found && <Loading />}
+      {found && (rows.length > 0 || !error) && (
         <p role="status" class="quiet">
-          {many(messages.length, 'message')}
+          {many(rows.length, 'message')}
           {found.complete && since && `, from ${since} to ${request.until ? moment(request.until) : 'now'}`}
           {running && (found.reached ? ` so far, back to ${moment(found.reached)} ` : ' so far ')}
           {running && <progress value={found.to - found.searched} max={found.to - found.from + 1} aria-label="Searched" />}
@@ -128,43 +130,62 @@ function Results({ of: request }: { of: Request }) {
           <Download name="messages" route="/v1/find" input={{ body: { ...request, since: start } }} />
         </div>
       )}
-      <Gaps of={found?.missing}>Their messages cannot be found.</Gaps>
-      {!running && <Omitted of={found?.omitted} />}
+      {!running && <Omitted of={found} />}
       {error && <Refused error={error} />}
-      <Table
-        label="Messages"
-        head={['Message', 'State', 'Channel', 'Routing key', 'Content', 'Published']}
-        empty={running ? 'Searching…' : request.all ? 'No message came in this time.' : none}
-      >
-        {rows.map((m) => (
-          <tr key={m.messageId}>
-            <td>
-              <MessageLink id={m.messageId} />
-            </td>
-            <td>
-              <Link href={`/messages/${m.messageId}`}>
-                <State of={m.state} cancelled={m.cancelled} />
-              </Link>{' '}
-              {m.detail && <Why of={{ detail: m.detail }} />}
-            </td>
-            <td>
-              <ChannelLink name={m.channel} />
-            </td>
-            <td>
-              <span class="name">{m.routingKey}</span>
-            </td>
-            <td class="rest">
-              <code>{m === byId ? 'This is its id.' : <Marked text={m.excerpt ?? ''} words={request.text ?? ''} />}</code>
-            </td>
-            <td>
-              <Ago at={m.publishedAt} />
-            </td>
-          </tr>
-        ))}
-      </Table>
+      <Listing of={running || error ? undefined : found}>
+        <Table
+          label="Messages"
+          head={['Message', 'State', 'Channel', 'Routing key', 'Content', 'Published']}
+          empty={request.all ? 'No message came in this time.' : none}
+        >
+          {rows.map((m) => (
+            <tr key={m.messageId}>
+              <td>
+                <MessageLink id={m.messageId} />
+              </td>
+              <td>
+                <Link href={`/messages/${m.messageId}`}>
+                  <State of={m.state} cancelled={m.cancelled} />
+                </Link>{' '}
+                {m.detail && <Why of={{ detail: m.detail }} />}
+              </td>
+              <td>
+                <ChannelLink name={m.channel} />
+              </td>
+              <td>
+                <span class="name">{m.routingKey}</span>
+              </td>
+              <td class="rest">
+                {m === byId && <mark>This is its id.</mark>}{' '}
+                <code>
+                  <Marked text={m.excerpt ?? ''} words={request.text ?? ''} />
+                </code>
+              </td>
+              <td>
+                <Ago at={m.publishedAt} />
+              </td>
+            </tr>
+          ))}
+        </Table>
+      </Listing>
       {found && !running && <Older of={found} part={part} onSearch={setPart} />}
     </>
   )
+}
+
+/** Returns the gaps of the log that two parts of a search have met. */
+function gapsOf(earlier: Schemas['Found'] | undefined, later: Schemas['Found']): Schemas['Found']['missing'] {
+  const gaps = new Map([...(earlier?.missing ?? []), ...(later.missing ?? [])].map((gap) => [String(gap), gap]))
+  return gaps.size > 0 ? [...gaps.values()] : undefined
+}
+
+/** Returns the message whose id is the text of a search. It is looked up, because many newer ones may contain that number. */
+function useMatchById({ text = '', channels, ...others }: Request, found: Message[]): Message | undefined {
+  const id = Number(/^\d+$/.exec(text)?.[0])
+  const enabled = id > 0 && !Object.values(others).some(Boolean) // only the search can apply the other conditions
+  const { data } = useGet('/v1/messages/{id}', { path: { id }, query: { payload: false } }, { enabled })
+  const fits = enabled && data && matches(channels || '#', data.channel)
+  return found.find((m) => m.messageId === id) ?? (fits ? data : undefined)
 }
 
 /** Continues the search in older parts of the log. */
@@ -179,7 +200,9 @@ function Older({ of, part, onSearch }: { of: Schemas['Found']; part: Request; on
   }
   // A search goes on past the retention, which keeps the messages that are still in use.
   if (!since || Date.parse(since) <= 0) {
-    return of.omitted?.some(({ reason }) => reason !== 'rights') ? null : <p class="quiet">The whole log is searched.</p>
+    return !complete || of.omitted?.some(({ reason }) => reason !== 'rights') ? null : (
+      <p class="quiet">The whole log is searched.</p>
+    )
   }
   const month = new Date(Date.parse(since) - 30 * day).toISOString()
   const before = (since: string) => onSearch({ ...part, since, until: of.since, to: undefined, beforeId: undefined })

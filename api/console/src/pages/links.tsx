@@ -34,38 +34,37 @@ export function Links({ of: name }: { of: string }) {
   )
 }
 
+const rest = 'leat link list shows all.'
+
 function LinkTable({ of: name }: { of: string }) {
   const from = useGet('/v1/links', { query: { source: name, limit: 1000 } }, { every: 30 })
   const to = useGet('/v1/links', { query: { target: name, limit: 1000 } }, { every: 30 })
   return (
-    <Response of={from}>
+    <Response of={from} rest={rest}>
       {(from) => (
-        <Response of={to}>
+        <Response of={to} rest={rest}>
           {(to) => (
-            <>
-              <Table
-                label="Links"
-                head={['From', 'To', 'Messages', 'Routing key of the copies', 'State', '']}
-                empty="No link leads from here or to here. A link copies messages from one channel to another."
-              >
-                {[...from.links, ...to.links].map((link) => (
-                  <tr key={link.id}>
-                    <td>{link.source === name ? name : <ChannelLink name={link.source} />}</td>
-                    <td>{link.target === name ? name : <ChannelLink name={link.target} />}</td>
-                    <td>{describeMatch(link.match)}</td>
-                    <td>{link.rewriteKey === undefined ? 'that of the message' : <code>{link.rewriteKey || '(empty)'}</code>}</td>
-                    <td>{link.enabled ? 'enabled' : <span class="quiet">disabled</span>}</td>
-                    <td>
-                      <div class="actions">
-                        <Change of={link} />
-                        <Delete of={link} />
-                      </div>
-                    </td>
-                  </tr>
-                ))}
-              </Table>
-              {(from.nextCursor || to.nextCursor) && <p class="quiet">These are the first ones. leat link list shows all.</p>}
-            </>
+            <Table
+              label="Links"
+              head={['From', 'To', 'Messages', 'Routing key of the copies', 'State', '']}
+              empty="No link leads from here or to here. A link copies messages from one channel to another."
+            >
+              {[...from.links, ...to.links].map((link) => (
+                <tr key={link.id}>
+                  <td>{link.source === name ? name : <ChannelLink name={link.source} />}</td>
+                  <td>{link.target === name ? name : <ChannelLink name={link.target} />}</td>
+                  <td>{describeMatch(link.match)}</td>
+                  <td>{link.rewriteKey === undefined ? 'that of the message' : <code>{link.rewriteKey || '(empty)'}</code>}</td>
+                  <td>{link.enabled ? 'enabled' : <span class="quiet">disabled</span>}</td>
+                  <td>
+                    <div class="actions">
+                      <Change of={link} />
+                      <Delete of={link} />
+                    </div>
+                  </td>
+                </tr>
+              ))}
+            </Table>
           )}
         </Response>
       )}

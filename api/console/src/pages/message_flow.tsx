@@ -6,7 +6,6 @@ import { call, type Refusal, type Schemas } from '../api'
 import { count, many, moment, span } from '../format'
 import { write } from '../json'
 import { Destination, WhyForwarded } from '../ui/forwarded'
-import { Gaps } from '../ui/gaps'
 import { lazy } from '../ui/lazy'
 import { Loading, Note, Omitted, Refused, Section } from '../ui/page'
 import { hasWaited, MessageLink, State, Why } from '../ui/value'
@@ -74,8 +73,7 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
           {behind === 'transaction' ? 'a transaction that has published is still open.' : 'the projection causes is behind.'}
         </Note>
       )}
-      <Gaps of={missing}>They may have had messages of this flow.</Gaps>
-      <Omitted of={flow.data.omitted} />
+      <Omitted of={flow.data} />
       {(nextCursor || (truncated && !behind && !missing)) && (
         <Note>
           These are {count(messages.length)} messages of a larger flow: this one and those nearest to it. Choose a part of the

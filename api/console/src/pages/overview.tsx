@@ -2,7 +2,7 @@ import { useEffect, useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import type { Schemas } from '../api'
 import { brief, bytes, moment, span } from '../format'
-import { useFault, useGet } from '../live'
+import { timeOf, useFault, useGet, useOlderThan } from '../live'
 import { useRights } from '../rights'
 import { Chart, overTime } from '../ui/chart'
 import { Page, Response, Section } from '../ui/page'
@@ -14,12 +14,15 @@ import { problemsOf } from './overview_problems'
 import { Backlogs, Lags } from './overview_tables'
 import { Expected } from './overview_trouble'
 
-/** Fetches the overview with all findings of its alerts, because the newest may be the last. */
+/** Fetches the overview with all findings of its alerts, because the newest may be the last, and all queues with dead letters. */
 function useOverview(allExpected: boolean) {
   const [limit, setLimit] = useState(100)
   const overview = useGet('/v1/overview', { query: { limit } }, { every: 5 })
-  const { alerts = [], expected = [] } = overview.data ?? {}
-  const needed = Math.max(0, ...[...alerts, ...(allExpected ? expected : [])].map(({ count }) => count))
+  const { alerts = [], expected = [], deadLetterBacklogs = [] } = overview.data ?? {}
+  const needed = Math.max(
+    deadLetterBacklogs.length + 1,
+    ...[...alerts, ...(allExpected ? expected : [])].map(({ count }) => count),
+  )
   useEffect(() => {
     if (needed > limit) {
       setLimit(2 * needed)
@@ -35,9 +38,9 @@ export default function Overview() {
   const overview = useOverview(allExpected)
   const { troubled = [], expected = [] } = overview.data ? problemsOf(overview.data) : {}
   const limited = !may('read')
-  const status = useGet('/v1/status', {}, { every: 15, enabled: !limited })
-  const stale = useFault(overview) !== undefined
-
+  const failed = useFault(overview) !== undefined
+  const at = timeOf(overview)
+  const old = useOlderThan(at, 15) && !overview.isPlaceholderData
   const examination = useGet('/v1/doctor', {}, { every: 60, enabled: !limited })
   return (
     <Page title="Overview" about={limited && 'These are the channels on which you have a permission.'}>
@@ -47,22 +50,19 @@ export default function Overview() {
             <Verdict
               of={overview}
               troubled={troubled}
-              stale={stale}
+              failed={failed}
+              asOf={old ? at : undefined}
               examination={limited ? undefined : examination}
-              paused={[
-                ...(status.data?.paused ?? overview.backlogs.filter((b) => b.paused).map((b) => b.queue)),
-                ...(overview.pausedSchedules ?? []).map((name) => `schedule ${name}`),
-              ]}
             />
             <Numbers of={overview} />
+            {!limited && <Throughput />}
+            <Expected of={overview} problems={expected} all={allExpected} onAll={setAllExpected} />
+            <Backlogs of={overview} listed={[...troubled, ...expected]} />
+            <Lags of={overview} />
           </>
         )}
       </Response>
-      {!limited && <Throughput />}
-      {overview.data && <Expected of={overview.data} problems={expected} all={allExpected} onAll={setAllExpected} />}
-      {overview.data && <Backlogs of={overview.data} listed={[...troubled, ...expected]} />}
-      {overview.data && <Lags of={overview.data} />}
-      {!limited && <Response of={status}>{(status) => <System of={status} />}</Response>}
+      {!limited && <System />}
     </Page>
   )
 }
@@ -122,26 +122,33 @@ function Throughput() {
   )
 }
 
-function System({ of: { disk, brokers, database, projections, tail, version } }: { of: Schemas['Status'] }) {
-  const slowest = projections.reduce((lag, p) => Math.max(lag, p.lagSeconds), 0)
+function System() {
+  const status = useGet('/v1/status', {}, { every: 15 })
   return (
     <Section title="System">
-      <Facts
-        of={{
-          'Event log': bytes(disk.logBytes) + (disk.logBytesPerDay > 0 ? `, grows by ${bytes(disk.logBytesPerDay)} a day` : ''),
-          'Free space': disk.totalBytes > 0 ? `${bytes(disk.freeBytes)} of ${bytes(disk.totalBytes)}` : 'not known',
-          'Disk full': disk.fullAt && moment(disk.fullAt),
-          'Projection lag': span(slowest),
-          'WAL tail lag': tail.mode === 'wal' ? bytes(tail.lagBytes) : 'up to a second',
-          Brokers: brokers.map((b) => (
-            <div key={b.id}>
-              <code>{b.id}</code>, started <Ago at={b.since} />
-            </div>
-          )),
-          Leat: version,
-          PostgreSQL: `${database.serverVersion.split(' ')[0]}, database ${database.name}`,
-        }}
-      />
+      <Response of={status}>{(status) => <Status of={status} />}</Response>
     </Section>
+  )
+}
+
+function Status({ of: { disk, brokers, database, projections, tail, version } }: { of: Schemas['Status'] }) {
+  const slowest = projections.reduce((lag, p) => Math.max(lag, p.lagSeconds), 0)
+  return (
+    <Facts
+      of={{
+        'Event log': bytes(disk.logBytes) + (disk.logBytesPerDay > 0 ? `, grows by ${bytes(disk.logBytesPerDay)} a day` : ''),
+        'Free space': disk.totalBytes > 0 ? `${bytes(disk.freeBytes)} of ${bytes(disk.totalBytes)}` : 'not known',
+        'Disk full': disk.fullAt && moment(disk.fullAt),
+        'Projection lag': span(slowest),
+        'WAL tail lag': tail.mode === 'wal' ? bytes(tail.lagBytes) : 'up to a second',
+        Brokers: brokers.map((b) => (
+          <div key={b.id}>
+            <code>{b.id}</code>, started <Ago at={b.since} />
+          </div>
+        )),
+        Leat: version,
+        PostgreSQL: `${database.serverVersion.split(' ')[0]}, database ${database.name}`,
+      }}
+    />
   )
 }

@@ -1,7 +1,7 @@
 import type { UseQueryResult } from '@tanstack/preact-query'
 import { Link } from 'wouter-preact'
 import { address, type Refusal, type Schemas } from '../api'
-import { count, many } from '../format'
+import { count, many, moment } from '../format'
 import { Note } from '../ui/page'
 import { expecting, ofChannel, type Problem } from './overview_problems'
 import { Trouble } from './overview_trouble'
@@ -13,21 +13,22 @@ interface VerdictProps {
   /** Absent for a user who may not read it. */
   examination?: UseQueryResult<Schemas['Examination'], Refusal>
   troubled: Problem[]
-  paused: string[]
   /** Whether the overview could not be renewed. */
-  stale: boolean
+  failed: boolean
+  /** The time of the overview, if that is too long ago to stand for the present. */
+  asOf?: number
 }
 
 /** Says that all is well, or what is not. The broker decides, by the rules that leat doctor and Prometheus use. */
-export function Verdict({ of, troubled, examination, paused: all, stale }: VerdictProps) {
-  const { alerts, alertLags = [] } = of
+export function Verdict(verdict: VerdictProps) {
+  const { of, troubled, examination } = verdict
+  const { alerts, pauses = [] } = of
   // A pause needs no remark if its row already reports it, or if the wait that it causes is expected.
   const waiting = expecting(of, 'LeatMessagesWait', 'LeatStreamLag')
-  const paused = all.filter(
-    (name) =>
-      !waiting.has(name) &&
-      !troubled.some(({ channel, alert }) => channel === name && alert === 'LeatMessagesWait') &&
-      !alertLags.some(({ stream, point, failed }) => failed && name === `${stream}/${point}`),
+  const paused = pauses.filter(
+    ({ kind, name }) =>
+      kind === 'schedule' ||
+      (!waiting.has(name) && !troubled.some(({ channel, alert }) => channel === name && alert === 'LeatMessagesWait')),
   )
   const faults = examination?.data?.checks.filter((check) => !check.ok && !check.alert) ?? []
   const findings = faults.map(({ detail = '', mend }) => ({ detail, fix: mend }))
@@ -37,14 +38,18 @@ export function Verdict({ of, troubled, examination, paused: all, stale }: Verdi
   )
   const remark = paused.length > 0 && (
     <p>
-      Paused: {paused.slice(0, 5).join(', ')}
+      Paused:{' '}
+      {paused
+        .slice(0, 5)
+        .map(({ kind, name, reason }) => `${kind === 'schedule' ? 'schedule ' : ''}${name} (${reason})`)
+        .join(', ')}
       {paused.length > 5 && ` and ${count(paused.length - 5)} more`}
     </p>
   )
   const calm = faults.length + alerts.length === 0
   return (
     <>
-      {calm && <Calm of={of} troubled={troubled} examination={examination} paused={paused} stale={stale} />}
+      {calm && <Calm {...verdict} pauses={paused.length} />}
       {others.length > 0 && (
         <Note kind={others.every(({ notice }: Schemas['Alert']) => notice) ? 'warn' : 'bad'}>
           <div class="alerts">
@@ -61,9 +66,12 @@ export function Verdict({ of, troubled, examination, paused: all, stale }: Verdi
 }
 
 /** The verdict while no alert is firing. All is well only if that is fresh, and nothing is paused or has failed unexpectedly. */
-function Calm({ of, troubled, examination, paused, stale }: VerdictProps) {
-  if (stale) {
+function Calm({ of, troubled, examination, pauses, failed, asOf }: VerdictProps & { pauses: number }) {
+  if (failed) {
     return <Note kind="warn">The present state is not known. No alert was firing at the last response.</Note>
+  }
+  if (asOf) {
+    return <Note>No alert was firing at {moment(new Date(asOf))}.</Note>
   }
   if (examination && (!examination.data || examination.error)) {
     return (
@@ -73,7 +81,7 @@ function Calm({ of, troubled, examination, paused, stale }: VerdictProps) {
   const failing = expecting(of, 'LeatAttemptsFail', 'LeatMessagesKeepFailing')
   const excused = (of.alertBacklogs ?? []).filter(({ queue }) => failing.has(queue))
   const retrying = excused.reduce((rest, b) => rest - (b.retrying ?? 0), of.retrying)
-  if (paused.length + troubled.length + retrying > 0) {
+  if (pauses + troubled.length + retrying > 0) {
     return <Note>No alert is firing. {retrying > 0 && `${many(retrying, 'message waits', 'messages wait')} for a retry.`}</Note>
   }
   return <Note kind="good">All is well.</Note>

@@ -172,10 +172,21 @@ export interface Problem {
 /** The age of a finding whose rule measures no time. It then comes after those that are known to be new. */
 const unknownAge = 3600
 
+export const errorQueuesOf = ({ errorQueues = [], expectedErrorQueues = [] }: Schemas['Overview']) => [
+  ...errorQueues,
+  ...expectedErrorQueues,
+]
+
+/** Returns why a queue is paused, or with point, one of a stream's replication points. */
+export function pauseOf({ pauses = [] }: Schemas['Overview'], channel = '', point?: string): string | undefined {
+  const [kind, name] = point === undefined ? ['queue', channel] : ['point', `${channel}/${point}`]
+  return pauses.find((pause) => pause.kind === kind && pause.name === name)?.reason
+}
+
 /** Returns the first problem of each channel, which often explains its others. */
 function firstProblems(alerts: Schemas['Alert'][], of: Schemas['Overview']): Map<string, Problem> {
   const queues = new Map(of.alertBacklogs?.map((b) => [b.queue, b]))
-  const errorQueues = new Map(of.errorQueues?.map((e) => [e.queue, e]))
+  const errorQueues = new Map(errorQueuesOf(of).map((e) => [e.queue, e]))
   const rank = ({ name }: Schemas['Alert']) => Object.keys(wordings).indexOf(name)
   const problems = new Map<string, Problem>()
   for (const { name, notice = false, findings } of alerts.toSorted((a, b) => rank(a) - rank(b))) {
@@ -240,13 +251,14 @@ export function problemsOf(of: Schemas['Overview']): Problems {
     }
   }
   // So do the failures in an error queue.
-  for (const errorQueue of of.errorQueues ?? []) {
+  for (const errorQueue of errorQueuesOf(of)) {
     const channel = errorQueue.queue
     if (!troubled.has(channel) && !expected.has(channel)) {
       const { problem, action, path } = asErrorQueue(errorQueue)
       const text = problem(0, {}, '')
       const firingSeconds = Number.MAX_SAFE_INTEGER
-      troubled.set(channel, {
+      const rows = of.errorQueues?.includes(errorQueue) ? troubled : expected
+      rows.set(channel, {
         channel,
         alert: '',
         text,

@@ -5,14 +5,14 @@ import { brief, span } from '../format'
 import { Section } from '../ui/page'
 import { Table } from '../ui/table'
 import { ChannelLink, Figure, pointPath } from '../ui/value'
-import type { Problem } from './overview_problems'
+import { type Problem, pauseOf } from './overview_problems'
 
 const shown = 10 // rows of each table
 
 /** The queues whose messages have waited longest, except those that the page has listed already. */
 export function Backlogs({ of, listed }: { of: Schemas['Overview']; listed: Problem[] }) {
   const names = new Set(listed.map(({ channel }) => channel))
-  const backlogs = of.backlogs.filter(({ queue }) => !names.has(queue)).slice(0, shown)
+  const backlogs = of.backlogs.filter(({ queue }) => !names.has(queue))
   const others = of.backlogs.some(({ queue }) => names.has(queue))
   if (others && backlogs.length === 0) {
     return null
@@ -21,6 +21,7 @@ export function Backlogs({ of, listed }: { of: Schemas['Overview']; listed: Prob
     <Section title={others ? 'Other queues' : 'Queues'} actions={<Link href="/channels?sort=oldest">All channels</Link>}>
       <Table
         stacked
+        most={shown}
         label="Queues, the longest wait first"
         head={[
           'Queue',
@@ -39,7 +40,7 @@ export function Backlogs({ of, listed }: { of: Schemas['Overview']; listed: Prob
         {backlogs.map((b) => (
           <tr key={b.queue}>
             <td class="lead">
-              <ChannelLink name={b.queue} /> {b.paused && <span class="quiet">paused</span>}
+              <ChannelLink name={b.queue} /> {b.paused && <span class="quiet">paused: {pauseOf(of, b.queue)}</span>}
               {b.throttled && <span class="quiet">limited to {b.deliveryRate}/s</span>}
             </td>
             <td data-label="Consumers">{consumersOf(b)}</td>
@@ -118,9 +119,9 @@ export function Lags({ of }: { of: Schemas['Overview'] }) {
         stacked
         label="Replication points and mirrors, the oldest unread message first"
         head={['Point or mirror', 'Stream', 'Readers', '#Oldest unread', '#Lag', 'Trend']}
-        empty=""
+        most={shown}
       >
-        {of.lags.slice(0, shown).map((lag) => {
+        {of.lags.map((lag) => {
           const { stream, point, mirror, readers, paused, failed, retrying } = lag
           const trend = trendOf(lag)
           return (
@@ -133,7 +134,15 @@ export function Lags({ of }: { of: Schemas['Overview'] }) {
                 ) : (
                   <span class="name">{mirror}</span>
                 )}{' '}
-                <span class="quiet">{mirror ? 'mirror' : failed ? 'stopped' : retrying ? 'retrying' : paused && 'paused'}</span>
+                <span class="quiet">
+                  {mirror
+                    ? 'mirror'
+                    : failed
+                      ? 'stopped'
+                      : retrying
+                        ? 'retrying'
+                        : paused && `paused: ${pauseOf(of, stream, point)}`}
+                </span>
               </td>
               <td data-label="Stream">{stream ? <ChannelLink name={stream} /> : 'event log'}</td>
               <td data-label="Readers">

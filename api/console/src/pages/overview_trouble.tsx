@@ -6,7 +6,7 @@ import { Section } from '../ui/page'
 import { Table } from '../ui/table'
 import { ChannelLink, Figure } from '../ui/value'
 import { MarkExpected } from './overview_expect'
-import { type Problem, toSettings } from './overview_problems'
+import { errorQueuesOf, type Problem, pauseOf, toSettings } from './overview_problems'
 
 interface Props {
   of: Schemas['Overview']
@@ -62,7 +62,11 @@ export function Expected({ of, problems, all, onAll }: Props & { all: boolean; o
           <tr key={problem.channel} class="expected">
             <Cells of={of} problem={problem} colour="gone" />
             <td class="whole number">
-              <Link href={problem.laggingPoint ? problem.path : toSettings(problem.channel)}>Settings</Link>
+              {problem.alert ? (
+                <Link href={problem.laggingPoint ? problem.path : toSettings(problem.channel)}>Settings</Link>
+              ) : (
+                <Link href={problem.path}>{problem.action}</Link>
+              )}
             </td>
           </tr>
         ))}
@@ -90,9 +94,10 @@ function Cells({
 }) {
   const named = ({ queue }: { queue: string }) => queue === channel
   const queue = of.alertBacklogs?.find(named) ?? of.deadLetterBacklogs?.find(named)
-  const errorQueue = of.errorQueues?.find(named)
+  const errorQueue = errorQueuesOf(of).find(named)
   const lags = of.alertLags?.filter((lag) => lag.stream === channel) ?? [] // the most lagging first
   const point = lags.find((lag) => lag.point === laggingPoint) ?? lags[0]
+  const pause = pauseOf(of, channel, laggingPoint)
   return (
     <>
       <td class="lead">
@@ -102,6 +107,7 @@ function Cells({
         <div class={`state ${colour}`} title={detail}>
           {text}
         </div>
+        {pause && <div class="quiet">Paused: {pause}</div>}
       </td>
       <td data-label="Waiting" class="number">
         <Figure of={queue ? queue.ready + queue.delayed : (errorQueue?.messages ?? point?.lag ?? 0)} />

@@ -11,7 +11,6 @@ import { Ago, channelPath, MessageLink } from '../ui/value'
 
 type Consumer = Schemas['ConsumerActivity']
 
-const most = 1000 // consumers that are fetched
 const recent = 20 // consumers that are listed even if they are gone
 
 const needsOne = 'Start the program that consumes this queue, or check its log.'
@@ -36,7 +35,7 @@ function useRows(consumers: Consumer[] = []): Consumer[] {
 export function Consumers({ of: channel, holdsFailures }: { of: string; holdsFailures: boolean }) {
   const may = useRights()
 
-  const consumers = useGet('/v1/consumers', { query: { channel, limit: most } }, { every: 5 })
+  const consumers = useGet('/v1/consumers', { query: { channel, limit: 1000 } }, { every: 5 })
   const rows = useRows(consumers.data?.consumers)
   return (
     <Section title="Consumers">
@@ -77,11 +76,7 @@ export function Consumers({ of: channel, holdsFailures }: { of: string; holdsFai
                     <Ago at={c.lastSeen} />
                   </td>
                   <td data-label="In flight" class="number">
-                    {c.inFlight ? (
-                      <Link href={`${channelPath(channel)}?tab=messages&state=inFlight`}>{count(c.inFlight)}</Link>
-                    ) : (
-                      c.inFlight
-                    )}
+                    {c.inFlight ? <Link href={inFlightOf(c)}>{count(c.inFlight)}</Link> : c.inFlight}
                   </td>
                   <td data-label="Since">
                     {c.heldSince && <Ago at={c.heldSince} />} {c.oldestMessageId && <MessageLink id={c.oldestMessageId} />}
@@ -105,15 +100,16 @@ export function Consumers({ of: channel, holdsFailures }: { of: string; holdsFai
                 </tr>
               ))}
             </Table>
-            {(rows.length < consumers.length || consumers.length === most) && (
-              <p class="quiet">Consumers that were here earlier are left out.</p>
-            )}
+            {rows.length < consumers.length && <p class="quiet">Consumers that were here earlier are left out.</p>}
           </>
         )}
       </Response>
     </Section>
   )
 }
+
+const inFlightOf = ({ channel, consumer }: Consumer) =>
+  address(channelPath(channel), { query: { tab: 'messages', state: 'inFlight', consumer } })
 
 /** Returns the address of the preview of a recall of what a consumer has acked in the day before it was last seen. */
 function recallOf({ channel, consumer, lastSeen }: Consumer): string {

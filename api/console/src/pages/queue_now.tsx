@@ -6,6 +6,7 @@ import { useRights } from '../rights'
 import { Chart, overTime } from '../ui/chart'
 import { Command, Field, withWarning } from '../ui/command'
 import { errorQueueOf } from '../ui/forwarded'
+import { Empty } from '../ui/listing'
 import { Note, Response, Section } from '../ui/page'
 import { SpanChoice, useTime } from '../ui/past'
 import { Pause } from '../ui/pause'
@@ -348,7 +349,7 @@ function History({ of: channel }: { of: string }) {
                   ]}
                 />
               ) : (
-                <p class="empty">No message was acked.</p>
+                <Empty>No message was acked.</Empty>
               )}
             </Section>
           )

@@ -6,7 +6,7 @@ import { useRights } from '../rights'
 import { dataOf, type Event, idsOf, sizeOf } from '../ui/event'
 import { Filter, Filters } from '../ui/filters'
 import { Response, Section } from '../ui/page'
-import { Pages, Table, useSelection } from '../ui/table'
+import { Table, useSelection } from '../ui/table'
 import { MessageLink } from '../ui/value'
 import { Restore } from './restore'
 
@@ -66,33 +66,30 @@ export default function QueuePurged({ channel: { name } }: { channel: Schemas['C
         <Filter name="since" label="From" type="datetime-local" />
         <Filter name="until" label="Before" type="datetime-local" />
       </Filters>
-      <Response of={purges}>
-        {({ events, nextCursor }) => (
-          <>
-            <Table
-              stacked
-              label="Purges, the latest first"
-              head={[...(selects ? [box('Select all on this page', events)] : []), 'When', 'Who', '#Messages', 'First message']}
-              empty={nextCursor ? 'None was found so far. The next page searches further back.' : 'None was found.'}
-            >
-              {events.map((event) => (
-                <tr key={event.position}>
-                  {selects && <td class="pick">{box(`Select event ${event.position}`, [event])}</td>}
-                  <td class="lead">
-                    <time dateTime={event.at}>{moment(event.at)}</time>
-                  </td>
-                  <td data-label="Who">{event.actor}</td>
-                  <td data-label="Messages" class="number">
-                    {count(sizeOf(event))}
-                  </td>
-                  <td data-label="First message">
-                    <MessageLink id={event.messageIds?.[0] ?? event.messageRanges?.[0]?.[0] ?? 0} />
-                  </td>
-                </tr>
-              ))}
-            </Table>
-            <Pages next={nextCursor} />
-          </>
+      <Response of={purges} paged>
+        {({ events }) => (
+          <Table
+            stacked
+            label="Purges, the latest first"
+            head={[...(selects ? [box('Select all on this page', events)] : []), 'When', 'Who', '#Messages', 'First message']}
+            empty="None was found."
+          >
+            {events.map((event) => (
+              <tr key={event.position}>
+                {selects && <td class="pick">{box(`Select event ${event.position}`, [event])}</td>}
+                <td class="lead">
+                  <time dateTime={event.at}>{moment(event.at)}</time>
+                </td>
+                <td data-label="Who">{event.actor}</td>
+                <td data-label="Messages" class="number">
+                  {count(sizeOf(event))}
+                </td>
+                <td data-label="First message">
+                  <MessageLink id={event.messageIds?.[0] ?? event.messageRanges?.[0]?.[0] ?? 0} />
+                </td>
+              </tr>
+            ))}
+          </Table>
         )}
       </Response>
     </Section>

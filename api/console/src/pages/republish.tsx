@@ -288,10 +288,11 @@ function Preview({ of: { destinations, messages, effects, behind }, total }: { o
 
 function List() {
   const may = useRights()
-  const replays = useGet('/v1/republishes', {}, { every: 2 })
+  const [query] = useSearchParams()
+  const replays = useGet('/v1/republishes', { query: { cursor: query.get('cursor') ?? undefined } }, { every: 2 })
   return (
     <Section title="Earlier republishes">
-      <Response of={replays}>
+      <Response of={replays} paged>
         {({ republishes }) => (
           <Table
             label="Republishes"

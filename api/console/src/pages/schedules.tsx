@@ -6,7 +6,7 @@ import { useRights } from '../rights'
 import { Command, withWarning } from '../ui/command'
 import { Filter, Filters } from '../ui/filters'
 import { Destination } from '../ui/forwarded'
-import { Note, Page, Response } from '../ui/page'
+import { Note, OwnChannelsOnly, Page, Response } from '../ui/page'
 import { Pause } from '../ui/pause'
 import { Content } from '../ui/payload'
 import { Table } from '../ui/table'
@@ -24,6 +24,7 @@ export default function SchedulesPage() {
         <Filter name="search" type="search" label="Part of the name" />
       </Filters>
       <Schedules search={query.get('search') ?? ''} />
+      <OwnChannelsOnly />
     </Page>
   )
 }

@@ -31,28 +31,21 @@ export default function StreamKeys({ channel }: { channel: Schemas['Channel'] })
 function Keys({ name, cursor }: Listing) {
   const page = useGet('/v1/streams/{name}/keys', { path: { name }, query: { cursor } }, { every: 10 })
   return (
-    <Response of={page}>
-      {({ keys, nextCursor }) => (
-        <>
-          <Table
-            label="Keys"
-            head={['Key', 'Version', 'Last message', 'Published', 'Payload']}
-            empty="The stream has no keys yet."
-          >
-            {keys.map(({ routingKey, version, message }) => (
-              <tr key={routingKey}>
-                <td>
-                  <Link href={`?${new URLSearchParams({ tab: 'keys', key: routingKey })}`}>
-                    <KeyName of={routingKey} />
-                  </Link>
-                </td>
-                <td>{version}</td>
-                {message ? <Cells of={message} /> : <td colSpan={3}>Removed by retention</td>}
-              </tr>
-            ))}
-          </Table>
-          <Pages next={nextCursor} />
-        </>
+    <Response of={page} paged>
+      {({ keys }) => (
+        <Table label="Keys" head={['Key', 'Version', 'Last message', 'Published', 'Payload']} empty="The stream has no keys yet.">
+          {keys.map(({ routingKey, version, message }) => (
+            <tr key={routingKey}>
+              <td>
+                <Link href={`?${new URLSearchParams({ tab: 'keys', key: routingKey })}`}>
+                  <KeyName of={routingKey} />
+                </Link>
+              </td>
+              <td>{version}</td>
+              {message ? <Cells of={message} /> : <td colSpan={3}>Removed by retention</td>}
+            </tr>
+          ))}
+        </Table>
       )}
     </Response>
   )

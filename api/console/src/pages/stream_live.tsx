@@ -3,10 +3,11 @@ import { useEffect, useLayoutEffect, useReducer, useRef, useState } from 'preact
 import { useSearchParams } from 'wouter-preact'
 import { address, knownLog, type Schemas } from '../api'
 import { useBusy } from '../busy'
-import { many, moment } from '../format'
+import { count, many, moment } from '../format'
 import { parse, write } from '../json'
-import { refresh } from '../live'
+import { queries } from '../live'
 import { Filter, Filters } from '../ui/filters'
+import { Listing } from '../ui/listing'
 import { Note, Section } from '../ui/page'
 import { Beginning, Content, HeaderLine, textOf } from '../ui/payload'
 import { Place, Trimmed } from '../ui/place'
@@ -27,7 +28,6 @@ type Line = { n: number } & ({ message: Message } | { gap: string })
 
 const page = 50 // old messages loaded at a time
 const kept = 300 // maximum lines kept while following the end of the stream
-const drawn = 100 // maximum of new lines per render; a fast stream shows only the newest
 
 /**
  * Reads a stream over a WebSocket with flow control: the broker sends only a limited window beyond what the page
@@ -38,6 +38,8 @@ class Tail {
   epoch = 0
   next = 0 // offset of the first message that the page has not taken
   end = 0
+  began = 0 // offset at which the list has begun
+  dropped = 0 // messages that have made room for newer ones
   follows: boolean // the view auto-scrolls with new messages
   atEnd = true // the user has scrolled to the last line
   waits = false // the user has paused the feed
@@ -158,7 +160,8 @@ class Tail {
     this.drawing ??= setTimeout(() => {
       this.drawing = undefined
       if (this.follows) {
-        this.lines = this.lines.slice(this.fresh > drawn ? -drawn : -kept)
+        this.dropped += this.lines.slice(0, -kept).filter((line) => 'message' in line).length
+        this.lines = this.lines.slice(-kept)
       }
       this.draw()
     }, 200)
@@ -179,6 +182,7 @@ class Tail {
     }
     switch (frame.type) {
       case 'subscribed':
+        this.began = this.epoch === 0 ? frame.next : this.began
         this.epoch = frame.epoch
         this.next = frame.next
         this.end = frame.end
@@ -198,6 +202,7 @@ class Tail {
         if (frame.problem.resume) {
           // The stream resumes at another offset, because it was trimmed, restored or recreated.
           this.add({ gap: `${frame.problem.detail} The list goes on with offset ${frame.problem.resume.offset}.` })
+          this.began = frame.problem.resume.epoch === this.epoch ? this.began : frame.problem.resume.offset
           this.epoch = frame.problem.resume.epoch
           this.next = frame.problem.resume.offset
           this.end = this.next
@@ -209,7 +214,7 @@ class Tail {
       case 'closed':
         this.over = frame.code >= 4500
         if (this.over) {
-          refresh() // refetch the page's data, to detect whether the login session has ended
+          queries.invalidateQueries() // refetch the page's data, to detect whether the login session has ended
         } else {
           this.fault ||= 'The broker is not responding.'
           this.retry()
@@ -243,9 +248,15 @@ class Tail {
 
 /** The messages of a stream, from any place on, and the new ones as they come. */
 export default function StreamLive({ channel }: { channel: Channel }) {
-  const [query] = useSearchParams()
+  const [query, setQuery] = useSearchParams()
   const filter = { from: query.get('from') ?? '', key: query.get('key') ?? '', text: query.get('text') ?? '' }
   const [from, setFrom] = useState(filter.from || 'latest')
+  const [times, setTimes] = useState(0) // incremented to begin at the same place again
+  function beginAt(offset: number) {
+    setFrom(String(offset))
+    setTimes(times + 1)
+    setQuery({ ...Object.fromEntries(query), from: String(offset) })
+  }
   return (
     <>
       <Filters label="Show">
@@ -255,12 +266,18 @@ export default function StreamLive({ channel }: { channel: Channel }) {
         <Filter name="text" label="Text" placeholder="anywhere in it" />
       </Filters>
       <Trimmed stream={channel.stream} from={filter.from} />
-      <Lines key={Object.values(filter).join('\n')} channel={channel} filter={filter} />
+      <Lines key={[times, ...Object.values(filter)].join('\n')} channel={channel} filter={filter} beginAt={beginAt} />
     </>
   )
 }
 
-function Lines({ channel, filter }: { channel: Channel; filter: { from: string; key: string; text: string } }) {
+interface LinesProps {
+  channel: Channel
+  filter: { from: string; key: string; text: string }
+  beginAt: (offset: number) => void
+}
+
+function Lines({ channel, filter, beginAt }: LinesProps) {
   const [, draw] = useReducer((n: number, _: undefined) => n + 1, 0)
   const [tail] = useState(() => new Tail(channel, filter, () => draw(undefined)))
   const [paused, setPaused] = useState(false)
@@ -351,21 +368,37 @@ function Lines({ channel, filter }: { channel: Channel; filter: { from: string; 
           {tail.fault} {tail.over ? '' : `It goes on with offset ${tail.next} as soon as it can.`}
         </Note>
       )}
-      <Table
-        stacked
-        scroll={{ ref: box, onScroll: () => tail.scrolled(atEnd()) }}
-        label={`Messages of ${channel.name}`}
-        head={['#Offset', 'Routing key', 'Payload', '#Published']}
-        empty={
-          filter.key || filter.text
-            ? 'No message matches so far. To search older messages, begin earlier.'
-            : 'New messages appear here. Publish one under Try it.'
-        }
-      >
-        {tail.lines.map((line) => (
-          <Row key={line.n} line={line} open={open === line.n} setOpen={setOpen} />
-        ))}
-      </Table>
+      {tail.dropped > 0 ? (
+        <Note>
+          {many(tail.dropped, 'earlier message is', 'earlier messages are')} left out, because the list keeps only the newest{' '}
+          {kept}.{' '}
+          <button type="button" onClick={() => beginAt(tail.began)}>
+            Read from offset {count(tail.began)}
+          </button>
+        </Note>
+      ) : (
+        !filter.from &&
+        tail.began > (channel.stream?.first ?? 0) && (
+          <p class="quiet">Messages before offset {count(tail.began)} are left out. To see them, begin earlier.</p>
+        )
+      )}
+      <Listing of={tail.epoch > 0 && !tail.fault && !tail.over ? { complete: more === 0 } : undefined}>
+        <Table
+          stacked
+          scroll={{ ref: box, onScroll: () => tail.scrolled(atEnd()) }}
+          label={`Messages of ${channel.name}`}
+          head={['#Offset', 'Routing key', 'Payload', '#Published']}
+          empty={
+            filter.key || filter.text
+              ? 'No message matches so far. To search older messages, begin earlier.'
+              : 'New messages appear here. Publish one under Try it.'
+          }
+        >
+          {tail.lines.map((line) => (
+            <Row key={line.n} line={line} open={open === line.n} setOpen={setOpen} />
+          ))}
+        </Table>
+      </Listing>
     </Section>
   )
 }

@@ -4,6 +4,7 @@ import { address, type Schemas } from '../api'
 import { brief, count, many } from '../format'
 import { useGet } from '../live'
 import { Arrowhead, arrange, height, width } from '../ui/graph'
+import { Empty } from '../ui/listing'
 import { Note, Response } from '../ui/page'
 import { ChannelLink, channelPath } from '../ui/value'
 import { type Observed, ObservedFlows, selectFlows } from './topology_flows'
@@ -27,9 +28,9 @@ interface Edge {
 export default function Topology({ search, around }: { search?: string; around?: string }) {
   const query = search ? { search } : { around }
   const graph = useGet('/v1/topology', { query: { ...query, limit: most } }, { every: 10 })
-  const observed = useGet('/v1/flows', {}, { every: 30 }).data?.flows ?? []
+  const observed = useGet('/v1/flows', {}, { every: 30 })
   const wanted = (name: string) => name === query.around || (!!search && name.toLowerCase().includes(search.toLowerCase()))
-  const flows = graph.data ? selectFlows(observed, graph.data, most, search || around ? wanted : undefined) : []
+  const flows = graph.data ? selectFlows(observed.data?.flows ?? [], graph.data, most, search || around ? wanted : undefined) : []
   return (
     <>
       {query.around && (
@@ -42,15 +43,15 @@ export default function Topology({ search, around }: { search?: string; around?:
           graph.channels.length + flows.length > 0 ? (
             <Picture of={graph} flows={flows} wanted={wanted} around={query.around} />
           ) : (
-            <p class="empty">
+            <Empty>
               {graph.total > 0
                 ? 'No link leads to or from such a channel.'
                 : 'No channel has a link yet. leat link declare makes one.'}
-            </p>
+            </Empty>
           )
         }
       </Response>
-      {flows.length > 0 && <ObservedFlows of={flows} />}
+      <Response of={observed}>{() => flows.length > 0 && <ObservedFlows of={flows} />}</Response>
     </>
   )
 }

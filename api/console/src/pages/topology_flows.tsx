@@ -1,5 +1,5 @@
 import type { Schemas } from '../api'
-import { count, many } from '../format'
+import { count } from '../format'
 import { Section } from '../ui/page'
 import { Table } from '../ui/table'
 import { Ago, ChannelLink, MessageLink } from '../ui/value'
@@ -33,18 +33,13 @@ export function selectFlows(flows: Observed[], graph: Schemas['Topology'], most:
   })
 }
 
-const maxRows = 20
-
 /** The busiest flows of the picture, each with a message that shows it. */
 export function ObservedFlows({ of: flows }: { of: Observed[] }) {
   return (
     <Section title="Observed flows">
-      <p class="quiet">
-        Where messages have caused others in the last 7 days
-        {flows.length > maxRows && `: the busiest ${maxRows} of ${many(flows.length, 'flow')}`}.
-      </p>
-      <Table label="Observed flows" head={['Cause and effect', '#Messages', 'Latest', 'Example']} empty="" stacked>
-        {flows.slice(0, maxRows).map((f) => (
+      <p class="quiet">Where messages have caused others in the last 7 days, the busiest first.</p>
+      <Table label="Observed flows" head={['Cause and effect', '#Messages', 'Latest', 'Example']} most={20} stacked>
+        {flows.map((f) => (
           <tr key={`${f.source} ${f.target}`}>
             <td class="lead">
               <ChannelLink name={f.source} /> → <ChannelLink name={f.target} />

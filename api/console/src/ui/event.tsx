@@ -22,8 +22,9 @@ interface Data {
   /** The dead letter that a published message replaces, and the message that replaces a redriven one. */
   corrects?: number
   correction?: number
-  /** Whether a redrive has returned messages from an error queue. */
+  /** Whether a redrive has returned messages from an error queue, or else moved them to a queue that somebody has named. */
   returned?: boolean
+  moved?: boolean
 }
 
 export const dataOf = (event?: Event) => (event?.data ?? {}) as Data
@@ -71,10 +72,21 @@ function kindOf(event: Event): (typeof kinds)[string] {
     return ['corrected', 'by', 'done']
   }
   if (data.returned) {
-    return ['returned', 'by', 'ready']
+    return [data.moved ? 'moved' : 'returned', 'by', 'ready']
   }
   const name = event.kind === 'message.routed' ? (data.cause ?? 'link') : event.kind
-  return kinds[name] ?? [event.kind.replace(/[._]/g, ' '), 'by', 'gone']
+  return kinds[name] ?? [labelOf(event), 'by', 'gone']
+}
+
+/** The topics of events whose data has the name of their subject, in a field that is named like the topic. */
+const named = ['user', 'schedule', 'point', 'relay', 'mirror', 'vhost']
+
+/** Spells out the kind of an event, with the name of its subject: user ann altered. */
+function labelOf({ kind, data }: Event): string {
+  const [topic = '', verb] = kind.replaceAll('_', ' ').split('.')
+  const names = (data ?? {}) as Record<string, string | undefined>
+  const subject = topic === 'token' ? names.user && `of ${names.user}` : named.includes(topic) && names[topic]
+  return [topic, subject, verb].filter(Boolean).join(' ')
 }
 
 /** The log's filter for the events by which messages leave a queue unprocessed. */

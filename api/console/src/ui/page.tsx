@@ -2,14 +2,19 @@ import type { UseQueryResult } from '@tanstack/preact-query'
 import type { ComponentChildren } from 'preact'
 import { useEffect } from 'preact/hooks'
 import { Link } from 'wouter-preact'
-import type { Refusal, Schemas } from '../api'
+import type { Refusal } from '../api'
 import { useBusy } from '../busy'
-import { moment } from '../format'
-import { useFault, useOverdue } from '../live'
+import { count, moment } from '../format'
+import { isSuperseded, timeOf, useFault, useOverdue } from '../live'
+import { useRights } from '../rights'
+import { Age, Ages, useAges, useDated } from './age'
+import { type Incomplete, Listing, More } from './listing'
 import { useAwaited } from './outdated'
+import { Pages } from './table'
 
 /** The frame of a page: its title, what can be done here, and its sections. */
 export function Page({ title, about, actions, children }: Titled & { about?: ComponentChildren }) {
+  const [ages, report] = useAges()
   useEffect(() => {
     document.title = `${title} · Leat`
   }, [title])
@@ -17,10 +22,11 @@ export function Page({ title, about, actions, children }: Titled & { about?: Com
     <>
       <header class="title">
         <h1>{title}</h1>
+        <Age of={ages} />
         {about && <p>{about}</p>}
         {actions && <div class="actions">{actions}</div>}
       </header>
-      {children}
+      <Ages.Provider value={report}>{children}</Ages.Provider>
     </>
   )
 }
@@ -32,13 +38,15 @@ interface Titled {
 }
 
 export function Section({ title, actions, children }: Titled) {
+  const [ages, report] = useAges()
   return (
     <section aria-label={title}>
       <header class="title">
         <h2>{title}</h2>
+        <Age of={ages} />
         {actions && <div class="actions">{actions}</div>}
       </header>
-      {children}
+      <Ages.Provider value={report}>{children}</Ages.Provider>
     </section>
   )
 }
@@ -79,21 +87,23 @@ export function Refused({ error }: { error: Refusal }) {
   )
 }
 
-/** Says what the broker has left out of a response. A limit is the page's own choice, so it is no warning. */
-export function Omitted({ of = [] }: { of?: Schemas['Omission'][] }) {
+/** Says what the broker has left out of a response, apart from further pages. A limit is the page's own choice, so it is no warning. */
+export function Omitted({ of: { missing = [], omitted = [] } = {} }: { of?: Incomplete }) {
+  const gaps = missing.map((range) => range?.map(count).join(' to '))
   return (
     <>
-      {of.map(({ reason, detail }) =>
-        reason === 'limit' ? (
-          <p key={detail} class="quiet">
-            There are more than this list shows.
-          </p>
-        ) : (
-          <Note key={detail}>{detail}</Note>
-        ),
+      {gaps.length > 0 && (
+        <Note kind="warn">Positions {gaps.join(', ')} are missing from the log, so their events are left out.</Note>
       )}
+      {omitted.map(({ reason, detail }) => (reason === 'limit' ? <More key={detail} /> : <Note key={detail}>{detail}</Note>))}
     </>
   )
+}
+
+/** Tells a user who may not read all channels that a list of many leaves some out. The broker does not say so. */
+export function OwnChannelsOnly() {
+  const may = useRights()
+  return may('read') ? null : <p class="quiet">Channels on which you have no permission are left out.</p>
 }
 
 /** A loading placeholder. With replaces, the stale content after it is dimmed. */
@@ -103,30 +113,46 @@ export function Loading({ replaces }: { replaces?: boolean }) {
   return <p class={replaces ? 'loading old' : 'loading'}>{late ? 'Still waiting for the broker…' : 'Loading…'}</p>
 }
 
+interface ResponseProps<T> {
+  of: UseQueryResult<T, Refusal>
+  /** Whether the query takes its cursor from the URL, so that links can lead to the other pages. */
+  paged?: boolean
+  /** Otherwise, how to see the rest of a list that was cut. */
+  rest?: string
+  children: (data: T) => ComponentChildren
+}
+
 /**
- * Shows the result of a query, and what it leaves out.
+ * Shows the result of a query with its age and what it leaves out, or else its error.
  *
- * While the broker is unreachable or the session has ended, it keeps the last result with its time, and the
- * page shows a single notice. In a form, it is a preview, for which the form waits.
+ * If a later request fails, it keeps the last result with its time, but no longer says that a list is empty. While the
+ * broker is unreachable or the session has ended, the page shows a single notice. In a form, it is a preview, for which
+ * the form waits.
  */
-export function Response<T>({ of, children }: { of: UseQueryResult<T, Refusal>; children: (data: T) => ComponentChildren }) {
+export function Response<T>({ of, paged, rest, children }: ResponseProps<T>) {
   useAwaited(of)
   const fault = useFault(of)
+  // Earlier data does not stand in if it belongs to other input, or if the user's own command has deleted its subject.
+  const data = fault && (of.isPlaceholderData || (fault.status === 404 && isSuperseded(of))) ? undefined : of.data
+  const list = data as Incomplete | undefined
+  const stands = data !== undefined && !fault && !of.isPlaceholderData
+  useDated(stands ? timeOf(of) : undefined, of.isFetching && isSuperseded(of))
   const note =
     fault &&
-    (of.data === undefined ? (
+    (data === undefined ? (
       <Refused error={fault} />
     ) : (
       <Note kind="warn">
-        {fault.message} What you see is from {moment(new Date(of.dataUpdatedAt))}.
+        {fault.message} What you see is from {moment(new Date(timeOf(of)))}.
       </Note>
     ))
   return (
     <>
       {fault?.status === 0 || fault?.status === 401 ? <div class="away">{note}</div> : note}
-      {(of.data === undefined ? !fault : of.isPlaceholderData) && <Loading replaces={of.data !== undefined} />}
-      {of.data !== undefined && children(of.data)}
-      <Omitted of={(of.data as { omitted?: Schemas['Omission'][] } | undefined)?.omitted} />
+      {!fault && !stands && <Loading replaces={data !== undefined} />}
+      {data !== undefined && <Listing of={stands ? list : undefined}>{children(data)}</Listing>}
+      {paged ? <Pages next={list?.nextCursor} /> : list?.nextCursor && <More>{rest}</More>}
+      <Omitted of={list} />
     </>
   )
 }

@@ -1,17 +1,20 @@
 import type { ComponentChildren, RefObject, VNode } from 'preact'
 import { useState } from 'preact/hooks'
 import { Link, useSearchParams } from 'wouter-preact'
+import { Empty, More } from './listing'
 
 /**
  * A table that scrolls by itself where the window is narrow. A heading that begins with # is for numbers. With
  * scroll, the table is as high as a part of the window, and scrolls there. With stacked, each row is a card on a
- * phone, where a cell shows its data-label, and the cell of the class lead is the title.
+ * phone, where a cell shows its data-label, and the cell of the class lead is the title. With most, it shows only so
+ * many rows.
  */
 export function Table({
   label,
   head,
   children,
   empty,
+  most,
   scroll,
   stacked,
 }: {
@@ -20,12 +23,14 @@ export function Table({
   scroll?: { ref: RefObject<HTMLDivElement | null>; onScroll: () => void }
   stacked?: boolean
   children: ComponentChildren[]
-  empty: ComponentChildren
+  /** What it says without rows. That takes a Listing around it, such as that of a Response. */
+  empty?: ComponentChildren
+  most?: number
 }) {
   if (children.length === 0) {
-    return <p class="empty">{empty}</p>
+    return <Empty>{empty}</Empty>
   }
-  return (
+  const table = (
     // biome-ignore lint/a11y/noNoninteractiveTabindex: the keyboard can scroll only what has the focus
     <div class={`table${scroll ? ' high' : ''}${stacked ? ' stacked' : ''}`} tabIndex={0} {...scroll}>
       <table>
@@ -43,23 +48,31 @@ export function Table({
             )}
           </tr>
         </thead>
-        <tbody>{children}</tbody>
+        <tbody>{children.slice(0, most)}</tbody>
       </table>
     </div>
+  )
+  return (
+    <>
+      {table}
+      {most !== undefined && children.length > most && <More />}
+    </>
   )
 }
 
 /** Pagination links. The cursor is kept in the URL. */
-export function Pages({ next, children }: { next?: string; children?: ComponentChildren }) {
+export function Pages({ next }: { next?: string }) {
   const [query] = useSearchParams()
   const to = (cursor?: string) => {
     const q = new URLSearchParams(query)
     cursor ? q.set('cursor', cursor) : q.delete('cursor')
     return `?${q}`
   }
+  if (!next && !query.has('cursor')) {
+    return null
+  }
   return (
     <div class="row">
-      {children}
       {query.has('cursor') && <Link href={to()}>First page</Link>}
       {next && <Link href={to(next)}>Next page</Link>}
     </div>

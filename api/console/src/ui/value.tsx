@@ -60,12 +60,12 @@ export function KeyName({ of }: { of?: string }) {
 
 /** How long ago something happened; its title has the time. */
 export function Ago({ at }: { at: string }) {
-  const [now, setNow] = useState(Date.now())
+  const [, render] = useState(0)
   useEffect(() => {
-    const timer = setInterval(() => setNow(Date.now()), 10_000)
+    const timer = setInterval(() => render(Date.now()), 10_000)
     return () => clearInterval(timer)
   }, [])
-  const seconds = (now - Date.parse(at)) / 1000
+  const seconds = (Date.now() - Date.parse(at)) / 1000
   return (
     <time dateTime={at} title={moment(at)}>
       {seconds < -1 ? `in ${span(-seconds)}` : seconds < 5 ? 'just now' : `${span(seconds)} ago`}
