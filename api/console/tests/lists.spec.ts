@@ -98,7 +98,13 @@ async function open(page: Page, view: string): Promise<string[]> {
 }
 
 /** Opens a view while the requests for one path get a spoiled response, and runs a check. */
-async function spoiled(page: Page, view: string, path: string, spoil: (route: Route) => Promise<void>, check: () => Promise<void>) {
+async function spoiled(
+  page: Page,
+  view: string,
+  path: string,
+  spoil: (route: Route) => Promise<void>,
+  check: () => Promise<void>,
+) {
   await page.route(({ pathname }) => pathname === path, spoil)
   await open(page, view)
   await check()
@@ -118,7 +124,8 @@ async function checkRequest(page: Page, view: string, path: string, usual: { tab
       expect.soft(await page.getByRole('alert').allTextContents(), `an error is shown: ${about}`).toContain('Planted fault.')
     }
   })
-  if (loaded.length > 0) {
+  // A reconciliation has no field omitted. It says in words what it has not checked.
+  if (loaded.length > 0 && path !== '/v1/reconcile') {
     await spoiled(page, view, path, cut, async () => {
       expect.soft(await page.locator('main').textContent(), `an omission is shown: ${about}`).toContain('Planted omission.')
       const claims = (await newEmpties()).filter((text) => !text.includes('only a part was read'))
@@ -143,7 +150,9 @@ test('every list tells an error from an empty result, and says what it leaves ou
   const covered = new Set(ofCommands)
   for (const view of views) {
     const requested = new Set((await open(page, view)).filter((path) => path.startsWith('/v1/') && !ofFrame.test(path)))
-    for (const link of await page.locator('nav a').evaluateAll((all) => all.map((a) => [a.textContent, a.getAttribute('href')]))) {
+    for (const link of await page
+      .locator('nav a')
+      .evaluateAll((all) => all.map((a) => [a.textContent, a.getAttribute('href')]))) {
       const [tab, to] = link as [string, string]
       const key = `${to.replace(/\?.*/, '')} ${tab}`
       if (!offered.has(key)) {

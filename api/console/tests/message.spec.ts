@@ -110,6 +110,15 @@ test('search on where a search has ended, and by exact fields', async ({ page, b
   await expect(page.getByRole('row')).toHaveCount(0)
   await page.getByLabel('Show').selectOption('All messages of these channels')
   await expect(page.getByRole('row')).toHaveCount(101)
+
+  // The message with the id comes before newer ones that contain the number, but only from the chosen channels.
+  await broker.api('PUT', '/v1/channels/life.numbers', {})
+  const [id] = await broker.publish('life.many', { payload: 'first' })
+  const [mention] = await broker.publish('life.numbers', { payload: { refund: id } })
+  await page.goto(`/find?text=${id}&channels=life.*`)
+  await expect(page.locator('tbody tr').first()).toContainText(new RegExp(`^${id}.*This is its id`))
+  await page.goto(`/find?text=${id}&channels=life.numbers`)
+  await expect(page.locator('tbody a.id')).toHaveText([String(mention)])
 })
 
 test('download a proof that verifies without the broker', async ({ page, broker }) => {

@@ -362,3 +362,18 @@ test('consumers keep their rows as they act, and an open dialog stays modal', as
   await expect(rows.locator('.lead')).toHaveText(['hung', 'busy', 'other'])
   await expect(page.locator('dialog:modal')).toContainText('It holds 2 messages now.')
 })
+
+test("a consumer's messages in flight are listed without those of others", async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/held.jobs', {})
+  const ids = await broker.publish('held.jobs', { payload: 1 }, { payload: 2 }, { payload: 3 })
+  await broker.api('POST', '/v1/queues/held.jobs/poll', { max: 2, lease: '10m', consumer: 'billing' })
+  await broker.api('POST', '/v1/queues/held.jobs/poll', { max: 1, lease: '10m', consumer: 'mailer' })
+  await page.goto('/channels/held.jobs')
+  await page
+    .getByRole('row', { name: /^mailer/ })
+    .locator('[data-label="In flight"] a')
+    .click()
+  await expect(page.locator('tbody a.id')).toHaveText([String(ids[2])])
+  await page.getByRole('searchbox', { name: 'Consumer' }).fill('')
+  await expect(page.locator('tbody a.id')).toHaveCount(3)
+})

@@ -6,7 +6,6 @@ import { moment } from '../format'
 import { write } from '../json'
 import { useGet } from '../live'
 import { dataOf, type Event } from '../ui/event'
-import { Gaps } from '../ui/gaps'
 import { Loading, Note, Omitted, Page, Refused, Response, Section } from '../ui/page'
 import { Content, isErased } from '../ui/payload'
 import { Facts } from '../ui/table'
@@ -78,8 +77,7 @@ function Story({ of: message }: { of: Message }) {
           not processed {messageId === id ? 'it' : `message ${messageId}`}: {error}
         </Note>
       ))}
-      <Gaps of={family.data?.missing}>Its history and lineage lack what happened there.</Gaps>
-      <Omitted of={family.data?.omitted} />
+      <Omitted of={family.data} />
       <Trace of={state === 'dead' ? message.detail : own?.forwarded?.error} />
       <MessageFlow of={message} />
       <div class="beside">

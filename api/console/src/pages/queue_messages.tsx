@@ -7,7 +7,7 @@ import { ErrorQueues } from '../ui/forwarded'
 import { Response } from '../ui/page'
 import { useTime } from '../ui/past'
 import { Beginning } from '../ui/payload'
-import { Pages, Table } from '../ui/table'
+import { Table } from '../ui/table'
 import { Ago, ChannelLink, DeadKind, hasWaited, KeyName, MessageLink, State, Why } from '../ui/value'
 import { failedElsewhere, MoveAll, ReturnAll } from './return'
 
@@ -20,8 +20,9 @@ export default function QueueMessages({ channel }: { channel: Schemas['Channel']
   const { asOf } = useTime()
   const state = (Object.keys(states) as (keyof typeof states)[]).find((s) => s === query.get('state'))
   const cursor = query.get('cursor') ?? undefined
+  const consumer = (state === 'inFlight' && !asOf ? query.get('consumer') : null) ?? undefined
   // Omit an empty key, because the API would filter on the empty routing key.
-  const filter = { asOf, state, routingKey: query.get('key') || undefined, cursor, limit: 50, payloadLimit: 300 }
+  const filter = { asOf, state, consumer, routingKey: query.get('key') || undefined, cursor, limit: 50, payloadLimit: 300 }
   const page = useGet('/v1/queues/{name}/messages', { path: { name }, query: filter }, { every: asOf || cursor ? 0 : 5 })
   // These commands take the whole queue, so beside a filter they would do more than the list suggests.
   const returnable = !filter.routingKey && page.data?.messages.some(failedElsewhere)
@@ -37,60 +38,58 @@ export default function QueueMessages({ channel }: { channel: Schemas['Channel']
           ))}
         </Filter>
         <Filter name="key" type="search" label="Routing key" />
+        {state === 'inFlight' && !asOf && <Filter name="consumer" type="search" label="Consumer" />}
       </Filters>
       <div class="actions">
         <ReturnAll of={channel} over={!returnable} />
         <MoveAll of={channel} over={!!filter.routingKey || (!!state && state !== 'ready')} />
       </div>
-      <Response of={page}>
-        {({ messages, nextCursor }) => (
-          <>
-            <Table
-              stacked
-              label={`Messages of ${name}`}
-              head={['Message', 'Routing key', 'State', 'Details', ...(asOf ? ['Now'] : []), 'Published', '#Attempts', 'Payload']}
-              empty={
-                <>
-                  {state || query.get('key') ? 'The queue has no such message.' : `The queue ${asOf ? 'was' : 'is'} empty.`}{' '}
-                  {state === 'dead' && !asOf && <MovedDeadLetters of={name} />}
-                </>
-              }
-            >
-              {messages.map((message) => (
-                <tr key={message.messageId}>
-                  <td data-label="Message">
-                    <MessageLink id={message.messageId} />
+      <Response of={page} paged>
+        {({ messages }) => (
+          <Table
+            stacked
+            label={`Messages of ${name}`}
+            head={['Message', 'Routing key', 'State', 'Details', ...(asOf ? ['Now'] : []), 'Published', '#Attempts', 'Payload']}
+            empty={
+              <>
+                {state || query.get('key') ? 'The queue has no such message.' : `The queue ${asOf ? 'was' : 'is'} empty.`}{' '}
+                {state === 'dead' && !asOf && <MovedDeadLetters of={name} />}
+              </>
+            }
+          >
+            {messages.map((message) => (
+              <tr key={message.messageId}>
+                <td data-label="Message">
+                  <MessageLink id={message.messageId} />
+                </td>
+                <td data-label="Routing key">
+                  <KeyName of={message.routingKey} />
+                </td>
+                <td data-label="State">
+                  <State of={message.state} />
+                </td>
+                <td class="whole">
+                  <Details of={message} />
+                </td>
+                {asOf && (
+                  <td data-label="Now">
+                    <Now id={message.messageId} />
                   </td>
-                  <td data-label="Routing key">
-                    <KeyName of={message.routingKey} />
-                  </td>
-                  <td data-label="State">
-                    <State of={message.state} />
-                  </td>
-                  <td class="whole">
-                    <Details of={message} />
-                  </td>
-                  {asOf && (
-                    <td data-label="Now">
-                      <Now id={message.messageId} />
-                    </td>
-                  )}
-                  <td data-label="Published">
-                    <Ago at={message.publishedAt} />
-                  </td>
-                  <td data-label="Attempts" class="number">
-                    {message.attempts}
-                  </td>
-                  <td class="rest whole">
-                    <span class="fold">
-                      <Beginning of={message} />
-                    </span>
-                  </td>
-                </tr>
-              ))}
-            </Table>
-            <Pages next={nextCursor} />
-          </>
+                )}
+                <td data-label="Published">
+                  <Ago at={message.publishedAt} />
+                </td>
+                <td data-label="Attempts" class="number">
+                  {message.attempts}
+                </td>
+                <td class="rest whole">
+                  <span class="fold">
+                    <Beginning of={message} />
+                  </span>
+                </td>
+              </tr>
+            ))}
+          </Table>
         )}
       </Response>
     </>
