@@ -57,7 +57,8 @@ type SubscribedFrame struct {
 
 	Generation domain.Position `json:"generation,omitempty" doc:"generation of the point; commits and failure reports over HTTP repeat it, so that they cannot undo a reset"`
 	Reader     domain.Reader   `json:"reader,omitzero" doc:"identifies the reader of a point without a group; commits and failure reports over HTTP repeat it, and so does the next connection"`
-	Filtered   bool            `json:"filtered,omitempty" doc:"true: the point has a filter, so offsets may be missing"`
+	Filtered   bool            `json:"filtered,omitempty" doc:"true: the point has a filter or holds keys, so offsets may be missing"`
+	HoldKeys   bool            `json:"holdKeys,omitempty" doc:"true: the point holds the keys of parked messages. At a held message, delivery waits until the earlier ones are committed, so do not put off a commit until more messages come"`
 	Paused     string          `json:"paused,omitempty" doc:"why the point delivers no messages now"`
 	Causes     bool            `json:"causes,omitzero" doc:"true: the broker accepts causedBy in a publish"`
 	AutoCommit bool            `json:"autoCommit,omitzero" doc:"true: on a WebSocket, the broker accepts an AutoCommitFrame"`
@@ -71,7 +72,7 @@ func SubscribedFrameOf(at domain.Subscribed) SubscribedFrame {
 		Type: FrameSubscribed, Stream: at.Stream, Epoch: at.Next.Epoch, Next: at.Next.Offset, First: at.First, End: at.End,
 		Point: at.Point, Member: at.Member, Resumed: at.Resumed, Leases: at.Leases, Reader: at.Reader,
 		Generation: at.Generation, Filtered: at.Filtered, Paused: at.Paused, Causes: true, AutoCommit: at.AutoCommit != nil,
-		PartitionCount: at.PartitionCount, Erasures: at.AcceptErased != nil,
+		PartitionCount: at.PartitionCount, Erasures: at.AcceptErased != nil, HoldKeys: at.HoldKeys,
 	}
 }
 

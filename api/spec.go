@@ -469,6 +469,7 @@ type Retry = spec.Retry
 //	MaxAttempts int         // reported failures after which the point gives up on a message, 1 to 1000; default 5
 //	ParkIn      string      // queue that gets a copy of such a message, while the point moves on; default: the point stops
 //	Retry       *RetryPatch // backoff between attempts; the default maxDelay of a point is 30s
+//	HoldKeys *bool // while parkIn has a message of a routing key, the point parks that key's later messages too, so that they stay in order; default: as the point has it, or with a new parkIn, whether that is a FIFO queue
 //	SingleActive *bool // one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; false: a new reader ends the one before it; default: as the point has it, or false for a new point
 //	ExpectedWait Duration // how long messages may wait for this point before an alert fires; default: the stream's expectedWait
 //

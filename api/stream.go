@@ -86,8 +86,11 @@ type Point struct {
 	ParkIn      string `json:"parkIn,omitempty" doc:"queue for such messages; absent: the point stops at them"`
 	Retry       *Retry `json:"retry,omitempty" doc:"backoff between attempts"`
 
+	HoldKeys bool `json:"holdKeys,omitempty" doc:"while parkIn has a message of a routing key, the point parks that key's later messages too"`
+	HeldKeys int  `json:"heldKeys,omitempty" doc:"number of such keys. With 1000, the point stops at the next message that it gives up on"`
+
 	Match      *Match          `json:"match,omitempty" doc:"filter of the point; absent: all messages"`
-	Generation domain.Position `json:"generation,omitempty" doc:"changes with each reset or skip, and with match, partitions and singleActive"`
+	Generation domain.Position `json:"generation,omitempty" doc:"changes with each reset or skip, with match, partitions, singleActive and holdKeys, and when a key becomes held"`
 	Outcome    string          `json:"outcome,omitempty" enum:"committed,parked,skipped" doc:"only with minOffset: what the point did with that message. It is also skipped if the point was created or reset past it. The read model lacks a message that was parked or skipped"`
 
 	StoppedAt *PoisonMessage `json:"stoppedAt,omitempty" doc:"the message at which the failure policy has stopped the point; paused has its error"`
@@ -154,6 +157,8 @@ type PointPatch struct {
 	MaxAttempts *int        `json:"maxAttempts,omitempty" minimum:"1" maximum:"1000" doc:"reported failures after which the point gives up on a message; 5 for a new point"`
 	ParkIn      *string     `json:"parkIn,omitempty" doc:"queue that gets a copy of such a message, while the point moves on; \"\": the point stops instead"`
 	Retry       *RetryPatch `json:"retry,omitempty" doc:"backoff between attempts; the default maxDelay of a point is 30s"`
+
+	HoldKeys *bool `json:"holdKeys,omitempty" doc:"while parkIn has a message of a routing key, park that key's later messages too, so that they stay in order; default with a new parkIn: whether that is a FIFO queue. The readers connect again"`
 
 	Match *Match `json:"match,omitempty" doc:"new filter, for all messages that are not committed; {} removes it. The readers connect again"`
 

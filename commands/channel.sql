@@ -49,6 +49,7 @@ begin
         return;
     end if;
 
+    perform leat_core.check_holding_queue(wanted);
     created := true;
     wanted.id := nextval(pg_get_serial_sequence('leat.channels', 'id'));
     perform leat_core.record_catalog('channel.declared', wanted.id, actor,
@@ -118,6 +119,7 @@ begin
     end if;
     perform leat_core.lock_topology();
     target := leat_core.live_channel(policy ->> 'dead_letter_to', 'dead_letter_to');
+    perform leat_core.refuse_holding_target(target, 'dead_letter_to');
     perform leat_core.check_order(null, target.id, 'dead_letter_to');
     return policy || jsonb_build_object('dead_letter_to', target.id);
 end
@@ -168,6 +170,7 @@ $$;
 --   unused    it has no consumer (leat_core.channel_in_use)
 --   idle      its idle timeout has expired
 --   unlinked  it has no outgoing link, except one for unmatched messages
+--   unheld    no replication point holds keys in it
 create function leat_core.hold_channel(name text, precondition jsonb, exclusive boolean, actor text) returns leat.channels
 language plpgsql set search_path = '' set lock_timeout = '2s' set enable_seqscan = off as $$
 declare
@@ -188,6 +191,8 @@ begin
         raise exception 'Channel % is in use.', name using errcode = 'LE024';
     elsif precondition ? 'unlinked' and exists (select from leat.links l where l.source_id = channel.id and l.match <> 'unmatched') then
         raise exception 'Channel % has links.', name using errcode = 'LE024';
+    elsif precondition ? 'unheld' and leat_core.key_holder(channel) is not null then
+        raise exception 'Channel % belongs to %, which holds keys in it.', name, leat_core.key_holder(channel) using errcode = 'LE024';
     elsif precondition ? 'empty' and leat_core.held_messages(channel, channel.amqp is null) > 0 then
         raise exception 'Channel % is not empty.', name using errcode = 'LE005';
     end if;
@@ -221,6 +226,7 @@ begin
     end if;
     old_limit := leat_core.limit_of(channel);
     channel := leat_core.patched_channel(channel, leat_core.check_policy(channel.kind, channel.mode, patch));
+    perform leat_core.check_holding_queue(channel);
     perform leat_core.record_catalog('channel.altered', channel.id, actor, leat_core.channel_data(channel));
     if channel.kind = 'queue' and exists (select from leat.views_alive) then
         if leat_core.limit_of(channel) <> old_limit then

@@ -136,6 +136,7 @@ begin
     if found then
         raise exception 'The link would make a cycle: % -> %', source, cycle_path using errcode = 'LE022', column = 'target';
     end if;
+    perform leat_core.refuse_holding_target(to_, 'target');
     perform leat_core.check_order(from_.id, to_.id, 'target');
     created := true;
     wanted.id := nextval(pg_get_serial_sequence('leat.links', 'id'));

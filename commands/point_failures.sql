@@ -2,11 +2,22 @@
 
 -- Changes the failure policy. Null keeps a setting, and an empty park_in means to stop. retry has the settings of the
 -- backoff that change, with its delays in seconds. As in a queue, a baseDelay that comes alone raises a lower maxDelay.
-create function leat_core.set_failure_policy(stream text, point text, max_attempts bigint, park_in text, retry jsonb, actor text) returns void
+create function leat_core.set_failure_policy(
+    stream text, point text, max_attempts bigint, park_in text, retry jsonb, actor text, hold_keys boolean default null
+) returns void
 language plpgsql set search_path = '' as $$
 declare
-    p leat.points := leat_core.hold_point(stream, point);
+    p    leat.points;
+    held boolean;
 begin
+    if park_in is not null or hold_keys is not null then
+        perform leat_core.lock_topology();
+        perform from leat.channels q -- keeps the queue's settings as they are
+        where q.name = coalesce(park_in, (leat_core.find_point(stream, point, false)).failures ->> 'parkIn') and q.deleted_at is null
+        for share;
+    end if;
+    p := leat_core.hold_point(stream, point);
+    held := leat_core.holds_keys(p);
     if max_attempts not between 1 and 1000 then
         raise exception 'maxAttempts must be from 1 to 1000' using errcode = 'LE003', column = 'maxAttempts';
     elsif park_in <> '' then
@@ -15,9 +26,30 @@ begin
     if retry -> 'baseDelay' > leat_core.failure_policy(p) #> '{retry,maxDelay}' then
         retry := jsonb_build_object('maxDelay', retry -> 'baseDelay') || retry;
     end if;
-    p.failures := p.failures || jsonb_strip_nulls(jsonb_build_object('maxAttempts', max_attempts, 'parkIn', park_in,
+    p.failures := leat_core.with_parking(p, park_in, hold_keys) || jsonb_strip_nulls(jsonb_build_object('maxAttempts', max_attempts,
         'retry', coalesce(p.failures -> 'retry', '{}') || retry));
-    perform leat_core.record_point(p, actor);
+    if leat_core.holds_keys(p) <> held or held and park_in <> (leat_core.find_point(stream, point, false)).failures ->> 'parkIn' then
+        perform leat_core.renew_point(p, actor);
+    else
+        perform leat_core.record_point(p, actor);
+    end if;
+end
+$$;
+
+-- Does the same as leat_core.record_point, and begins a new generation, in which the failed attempts so far still count. The
+-- event has to name that generation in them, so its number is not the event's position.
+create function leat_core.renew_point(p leat.points, actor text, more jsonb default '{}') returns void
+language plpgsql set search_path = '' as $$
+declare
+    former jsonb := jsonb_build_object('generation', p.generation);
+    began  jsonb;
+begin
+    perform leat_core.fence();
+    began := jsonb_build_object('generation', nextval('leat.position_seq'));
+    p.failures := p.failures || case when p.failures @> former then began else '{}' end || jsonb_strip_nulls(jsonb_build_object('partitions', (
+        select jsonb_object_agg(f.key, f.value || case when f.value @> former then began else '{}' end) from jsonb_each(p.failures -> 'partitions') f)));
+    perform leat_core.record_point(p, actor, more || began);
+    perform leat_core.begin_generation(p, (began ->> 'generation')::bigint);
 end
 $$;
 
@@ -45,18 +77,19 @@ language sql set search_path = '' as $$
 $$;
 
 -- Copies a stream message into the queue where a replication point parks the messages that it gives up on. Returns
--- false if there is no such queue.
-create function leat_core.park(p leat.points, stream text, place bigint, reason text, actor text) returns boolean
+-- false if there is no such queue. held says that the message has not failed itself.
+create function leat_core.park(p leat.points, stream text, place bigint, reason text, actor text, held boolean default false) returns boolean
 language plpgsql set search_path = '' as $$
 begin
     return (
         select count(*) > 0
         from leat_core.write_copies(array(
             select row(1, 1, q.id, q.mode, null, null, p.channel_id, m.message_id, m.origin_id, null, null, null, m.routing_key, null, null, actor,
-                coalesce(m.headers, '{}') || jsonb_build_object('leat-parked',
-                    jsonb_build_object('stream', stream, 'point', p.name, 'offset', place, 'reason', reason)))::leat.arrival
+                coalesce(m.headers, '{}') || jsonb_build_object('leat-parked', jsonb_strip_nulls(
+                    jsonb_build_object('stream', stream, 'point', p.name, 'offset', place, 'reason', reason, 'held', nullif(held, false),
+                        'version', (select k.version from leat.stream_keys k where k.channel_id = p.channel_id and k.stream_offset = place)))))::leat.arrival
             from leat.channels q, leat_core.stream_messages(p.channel_id, place, 1) m
-            where q.name = p.failures ->> 'parkIn' and q.deleted_at is null and q.kind = 'queue'), 'dead_letter', true) a
+            where q.id = leat_core.parking_queue(p)), 'dead_letter', true) a
         where a.status = 'stored');
 end
 $$;
@@ -98,9 +131,11 @@ $$;
 
 -- Counts a failed attempt at the next message of a point or partition, and applies the policy. The outcome is retry,
 -- after the delay, or stopped or parked. A repeated report is not counted again.
+--
+-- holds says that the point now holds the message's key. The reader may have later messages of that key, so a new generation begins.
 create function leat_core.count_failure(
     stream text, point text, place bigint, reason text, actor text, generation bigint default null, part integer default 0, held bigint default null,
-    reader bigint default null, report bigint default null, out outcome text, out delay interval
+    reader bigint default null, report bigint default null, out outcome text, out delay interval, out holds boolean
 )
 language plpgsql set search_path = '' as $$
 declare
@@ -108,13 +143,21 @@ declare
     failure      jsonb := jsonb_build_object('offset', place, 'generation', p.generation);
     old_failures jsonb;
     attempts     integer;
+    key          text := '';
+    most_held    constant integer := 1000; -- if so many keys fail, the handler is at fault
+    is_full      boolean := false;
 begin
+    holds := false;
     perform leat_core.check_generation(p, stream, generation, reader);
     perform leat_core.begin_point(p, stream, actor, place);
     part := (leat_core.cursor_at(p, stream, place, part, held)).partition;
     old_failures := case when p.partitions = 1 then p.failures else p.failures -> 'partitions' -> part::text end;
     attempts := 1 + case when old_failures @> failure then (old_failures ->> 'attempts')::integer else 0 end;
     reason := left(coalesce(reason, ''), 1000);
+    if leat_core.holds_keys(p) and attempts >= (leat_core.failure_policy(p) ->> 'maxAttempts')::integer then
+        key := coalesce((select m.routing_key from leat_core.stream_messages(p.channel_id, place, 1) m), '');
+        is_full := key <> '' and leat_core.count_held_keys(p) >= most_held;
+    end if;
     if p.paused <> '' then
         outcome := 'stopped';
         return;
@@ -125,19 +168,25 @@ begin
     elsif attempts < (leat_core.failure_policy(p) ->> 'maxAttempts')::integer then
         outcome := 'retry';
         delay := leat_core.point_backoff(p, attempts);
-    elsif leat_core.park(p, stream, place, reason, actor) then
+    elsif (case when not is_full then leat_core.park(p, stream, place, reason, actor) end) then
         outcome := 'parked';
+        holds := key <> '';
         perform leat_core.move_cursor(p, stream, part, place, actor);
     else
         outcome := 'stopped';
-        p.paused := format('offset %s failed%s: %s', place, case when p.failures ->> 'parkIn' <> '' then ', and the parking queue is gone' end,
+        p.paused := format('offset %s failed%s: %s', place,
+            case when is_full then format(', and %s keys are held', most_held) when p.failures ->> 'parkIn' <> '' then ', and the parking queue is gone' end,
             regexp_replace(left(reason, 180), '[[:cntrl:]]+', ' ', 'g'));
     end if;
     failure := failure || jsonb_strip_nulls(jsonb_build_object('attempts', case outcome when 'retry' then attempts else 0 end, 'report', report));
     p.failures := p.failures - 'retryAt' - 'report' || failure || jsonb_strip_nulls(jsonb_build_object(
         'retryAt', extract(epoch from clock_timestamp() + delay),
         'partitions', case when p.partitions > 1 then coalesce(p.failures -> 'partitions', '{}') || jsonb_build_object(part, failure) end));
-    perform leat_core.record_point(p, actor, jsonb_build_object('reason', reason, 'outcome', outcome));
+    if holds then
+        perform leat_core.renew_point(p, actor, jsonb_build_object('reason', reason, 'outcome', outcome));
+    else
+        perform leat_core.record_point(p, actor, jsonb_build_object('reason', reason, 'outcome', outcome));
+    end if;
 end
 $$;
 

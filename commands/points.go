@@ -41,6 +41,7 @@ type PointPatch struct {
 	MaxAttempts *int        // failed attempts after which the point gives up on a message
 	ParkIn      *string     // the queue for such messages; "": the point stops instead
 	Retry       *spec.RetryPatch
+	HoldKeys    *bool // also park the later messages of parked keys; default with a new ParkIn: whether that is a FIFO queue
 
 	Partitions   *int  // a multiple of the current number
 	SingleActive *bool // further readers wait, instead of taking over
@@ -51,8 +52,8 @@ type PointPatch struct {
 // CheckExpectedWait returns the error with which AlterPoint would refuse ExpectedWait, or nil.
 func (p PointPatch) CheckExpectedWait() error { return points.CheckExpectedWait(p.ExpectedWait) }
 
-// AlterPoint applies a patch atomically. A change of Match, Partitions or SingleActive ends the point's subscriptions with
-// point_moved. A new filter applies to all uncommitted messages.
+// AlterPoint applies a patch atomically. A change of Match, Partitions, SingleActive or HoldKeys ends the point's subscriptions
+// with point_moved. A new filter applies to all uncommitted messages.
 func (b Broker) AlterPoint(ctx context.Context, actor, stream, point string, patch PointPatch) error {
 	return points.Alter(ctx, b.env.Pool, actor, stream, point, points.Patch(patch))
 }
@@ -69,18 +70,28 @@ type PointFailure struct {
 }
 
 const recordPointFailureSQL = `-- commands.recordPointFailure
-select f.outcome, coalesce(f.delay, '0')
+select f.outcome, coalesce(f.delay, '0'), f.holds
 from leat_core.count_failure($1, $2, $3, $4, nullif($5, ''), nullif($6::bigint, 0), $7, nullif($8::bigint, 0), nullif($9::bigint, 0),
     nullif($10::bigint, 0)) f`
 
 // ReportFailure counts a failed attempt. The outcome is retry, after the delay, or stopped or parked. The error is
 // point_moved if the point is at another message or in another generation, and point_taken if the lease has ended.
+//
+// If the point parks the message and holds its key, the error is point_moved too, with the subcode parked. Readers drop their
+// buffers after that error, whereas they would go on after the outcome.
 func (b Broker) ReportFailure(ctx context.Context, f PointFailure) (outcome string, delay time.Duration, err error) {
 	if err := points.Check(f.Actor, f.Stream, f.Point); err != nil {
 		return "", 0, err
 	}
 	args := []any{f.Stream, f.Point, f.Offset, sanitizeReason(f.Reason), f.Actor, f.Generation, f.Lease.Partition, f.Lease.Generation, f.Reader.Subscription, f.ReportID}
-	err = stmt.QueryRow(ctx, b.env.Pool, recordPointFailureSQL, args, &outcome, &delay)
+	var holds bool
+	err = stmt.QueryRow(ctx, b.env.Pool, recordPointFailureSQL, args, &outcome, &delay, &holds)
+	if err == nil && holds {
+		moved := domain.NewError(domain.PointMoved,
+			"Point %s has parked offset %d, and holds its key. Discard the messages that you have received, and connect again.", f.Point, f.Offset)
+		moved.Subcode = domain.SubcodeParked
+		return "", 0, moved
+	}
 	return outcome, delay, err
 }
 

@@ -208,6 +208,9 @@ declare
 begin
     if (max between 1 and 10000) is not true then
         raise exception 'max must be from 1 to 10000' using errcode = 'LE003', column = 'max';
+    elsif leat_core.holds_keys(p) then
+        raise exception 'Point % of stream % holds the keys of parked messages, which only a subscription can do. '
+            'To read it in SQL, turn that off with leat point alter --hold-keys=false.', point, stream using errcode = 'LE034';
     end if;
     if p.floats_at is not null and current_setting('transaction_read_only') = 'off' then
         perform leat_core.begin_point(p, stream, leat_core.sql_actor(null));

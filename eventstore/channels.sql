@@ -34,6 +34,10 @@ begin
     if sources is not null then
         errcode := 'LE024';
         message := format('Channel %s takes the dead letters of %s. Alter those first, or force it.', channel.name, sources);
+    elsif held > 0 and leat_core.key_holder(channel) is not null then
+        errcode := 'LE005';
+        message := format('Channel %s holds %s messages that %s has parked. Apply them first. If you force it, the later messages of their keys go on without them.',
+            channel.name, held, leat_core.key_holder(channel));
     elsif held > 0 then
         errcode := 'LE005';
         message := format('Channel %s holds %s messages. Settle or purge them first, or force it.', channel.name, held);

@@ -25,6 +25,8 @@ type Point struct {
 	MaxAttempts int        // failed attempts after which the point gives up on a message
 	ParkIn      string     // the queue for such messages; "": the point stops
 	Retry       spec.Retry // the backoff between attempts
+	HoldKeys    bool       // the point also parks the later messages of parked keys
+	HeldKeys    int        // the number of such keys
 
 	Generation domain.Position // changes with each reset, skip, split or new filter
 	Match      *spec.Match     // nil: all messages

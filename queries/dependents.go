@@ -12,7 +12,7 @@ import (
 // Dependent is something that is deleted with a channel, or stops working without it.
 type Dependent struct {
 	// Kind is point, link, schedule, mirror or relay; deadLetters for a queue that forwards its dead letters to the channel;
-	// or parking for a point that parks messages in it.
+	// parking for a point that parks messages in it; or holding if that point also holds keys.
 	Kind    string
 	Name    string // a link is named by its ends, as in "orders -> billing"
 	Channel string // the other end of a link, the forwarding queue or the parking point's stream; otherwise the channel itself
@@ -37,7 +37,7 @@ cross join lateral (
     union all
     select 'deadLetters', o.name, o.id from leat_core.dead_letter_sources(c.id) o
     union all
-    select 'parking', p.name, p.channel_id from leat.points p where p.failures ->> 'parkIn' = c.name
+    select case when p.holds then 'holding' else 'parking' end, p.name, p.channel_id from leat_core.parking_points(c.name) p
 ) d (kind, name, channel)
 where c.id = $1
 order by 1, 2, 3`

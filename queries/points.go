@@ -39,6 +39,7 @@ select c.name,
        p.match,
        p.single_active,
        case when p.paused = '' and p.failures ? 'offset' then leat_core.point_retries(p) end,
+       case when leat_core.holds_keys(p) then leat_core.count_held_keys(p) else 0 end,
        coalesce(f.lag, n.next_offset - b.behind),
        coalesce((
            select m.message_id from leat_core.stream_messages(c.id, stop.place, 1) m where stop.place >= s.first_offset), 0)
@@ -175,6 +176,9 @@ func scanDeclaredPoint(row pgx.CollectableRow) (s spec.PointSettings, err error)
 	err = row.Scan(&s.Stream, &s.Point, &s.Partitions, &s.SingleActive, &s.Match, &policy)
 	s.Partitions = omitDefault(s.Partitions, 1)
 	s.ExpectedWait = durationOfSeconds(policy.ExpectedWait)
+	if policy.HoldKeys {
+		s.HoldKeys = new(true)
+	}
 	return s.WithPolicy(policy.MaxAttempts, policy.ParkIn, policy.retrySpec()), err
 }
 
@@ -183,6 +187,7 @@ func scanDeclaredPoint(row pgx.CollectableRow) (s spec.PointSettings, err error)
 type failurePolicy struct {
 	MaxAttempts int
 	ParkIn      string
+	HoldKeys    bool
 	Retry       struct {
 		Strategy                    string
 		BaseDelay, MaxDelay, Jitter float64
@@ -210,12 +215,13 @@ func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
 		policy    failurePolicy
 	)
 	err = row.Scan(&p.Stream, &p.Name, &p.Next.Epoch, &p.Paused, &p.CreatedAt, &p.End, &first, &nexts, &floats, &committed, &holders, &brokers, &clients, &p.Age,
-		&policy, &p.Generation, &p.Match, &p.SingleActive, &p.Retrying, &p.Lag, &p.StoppedMessageID)
+		&policy, &p.Generation, &p.Match, &p.SingleActive, &p.Retrying, &p.HeldKeys, &p.Lag, &p.StoppedMessageID)
 	if err != nil {
 		return p, err
 	}
 	p.MaxAttempts = policy.MaxAttempts
 	p.ParkIn = policy.ParkIn
+	p.HoldKeys = policy.HoldKeys
 	p.Retry = policy.retrySpec()
 	p.ExpectedWait = time.Duration(durationOfSeconds(policy.ExpectedWait))
 	p.Next.Offset = p.End

@@ -110,6 +110,7 @@ type pointPayload struct {
 	Failures             struct {
 		MaxAttempts int
 		ParkIn      string
+		HoldKeys    bool
 		Retry       struct {
 			Strategy                    *string
 			BaseDelay, MaxDelay, Jitter *float64
@@ -130,7 +131,7 @@ func (p *pointPayload) settings() spec.Settings {
 	all := spec.PointSettings{
 		Match: p.Match, Partitions: p.Partitions, SingleActive: &p.SingleActive, MaxAttempts: p.Failures.MaxAttempts, ParkIn: p.Failures.ParkIn,
 		Retry:        &spec.RetryPatch{Strategy: retry.Strategy, BaseDelay: delay(retry.BaseDelay), MaxDelay: maxDelay, Jitter: retry.Jitter},
-		ExpectedWait: durationOfSeconds(p.Failures.ExpectedWait),
+		ExpectedWait: durationOfSeconds(p.Failures.ExpectedWait), HoldKeys: &p.Failures.HoldKeys,
 	}.Settings()
 	maps.Copy(all, spec.SettingsOf(map[string]string{"paused": p.Paused}))
 	return all

@@ -102,6 +102,13 @@
 // A skip, a new filter and a split begin a generation as a reset does, so a subscription's filter and number of partitions
 // never change. Commits from outside a subscription have no lease unless they are a group's, and name the generation and the reader instead.
 //
+// # Held keys
+//
+// A point with holdKeys parks the messages of each key that its parking queue has (held_keys.go). A subscription keeps a copy of
+// that set of keys, and stops at a message of one of them. Once all that it has sent of the partition is handled, one transaction
+// locks the point, looks at the queue, and parks the message or lets it through. So messages are parked only at the cursor, as
+// after a failure. A failure that makes a key held begins a generation, which empties the readers' buffers and renews the copies.
+//
 // # When things fail
 //
 // Subscriptions wait while the database is unavailable, and then continue (TestSubscribersOutlastDatabaseOutage_System).

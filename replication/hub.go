@@ -25,6 +25,8 @@ type HubConfig struct {
 	// Points are the replication points. Without them, the hub refuses requests that name a
 	// point.
 	Points *Points
+	// Parking is required if any of those points holds keys.
+	Parking Parking
 	// Notifier reports new messages while the hub has no WAL tail. Default: only the tail reports them.
 	Notifier *eventstore.Notifier
 

@@ -31,7 +31,8 @@ create function leat_core.join_point(
     out generation   bigint,
     out joined       bigint,
     out match        jsonb,
-    out grouped      boolean
+    out grouped      boolean,
+    out holds_keys   boolean
 )
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
@@ -45,7 +46,8 @@ begin
             stream, point using errcode = 'LE033';
     end if;
     perform leat_core.begin_point(p, stream, actor) from leat.points p where p.channel_id = join_point.channel_id and p.name = point;
-    select p.partitions, p.generation, p.match, p.key_pattern, leat_core.is_group(p) into shares, generation, match, group_pattern, grouped
+    select p.partitions, p.generation, p.match, p.key_pattern, leat_core.is_group(p), leat_core.holds_keys(p)
+    into shares, generation, match, group_pattern, grouped, holds_keys
     from leat.points p
     where p.channel_id = join_point.channel_id and p.name = point
     for no key update;

@@ -34,6 +34,7 @@ type membership struct {
 
 	filter     messageFilter // the point's message filter when the member joined
 	keyPattern string        // the subscription's key pattern, as stored in leat.points
+	holdsKeys  bool          // the point parks the later messages of parked keys
 
 	confirmsHandover bool        // the subscriber says when it has finished with a lost partition
 	autoCommit       atomic.Bool // the subscriber's acks count as commits
@@ -64,7 +65,7 @@ type lease struct {
 }
 
 const joinPointSQL = `-- replication.joinPoint
-select j.channel_id, j.epoch, j.first_offset, j.end_offset, j.created, j.shares, j.generation, j.joined, j.match, j.grouped
+select j.channel_id, j.epoch, j.first_offset, j.end_offset, j.created, j.shares, j.generation, j.joined, j.match, j.grouped, j.holds_keys
 from leat_core.join_point($1, $2, nullif($3, 0), $4, $5, $6, nullif($7::bigint, 0), nullif($8, ''), $9, $10, $11, $12,
     nullif($13::bigint, 0), $14, $15) j`
 
@@ -79,6 +80,7 @@ type joinedPoint struct {
 	Joined     domain.Position
 	Match      *spec.Match
 	Grouped    bool
+	HoldsKeys  bool
 }
 
 // join makes a subscription a member of the request's point, and makes the point if it does
@@ -112,7 +114,7 @@ func (p *Points) join(ctx context.Context, r domain.SubscribeRequest) (*membersh
 		channel: j.Channel, epoch: j.Epoch, partitionCount: j.Partitions, pointExisted: !j.Created, firstOffsetAtJoin: j.First, endOffsetAtJoin: j.End,
 		pointGeneration: j.Generation, memberNumber: j.Joined, changes: make(chan struct{}, 1),
 		confirmsHandover: r.Handover, drainingLeases: map[int]domain.Position{}, keyPattern: normalizeKeyPattern(r.Pattern),
-		inGroup: j.Grouped,
+		inGroup: j.Grouped, holdsKeys: j.HoldsKeys,
 	}
 	if m.filter, err = filterOf(j.Match); err == nil {
 		err = p.refreshMembers(ctx, []*membership{m}, nil)

@@ -55,6 +55,7 @@ func (s *Subscription) Next(ctx context.Context, idle time.Duration) (domain.Str
 		case <-deadline:
 			return s.newBatch(nil, nil), nil
 		case <-w.wake:
+		case <-w.retry:
 		case <-s.ring.ended:
 		case <-s.windowFreed:
 		case <-s.pageArrived:
@@ -66,9 +67,10 @@ func (s *Subscription) Next(ctx context.Context, idle time.Duration) (domain.Str
 
 // waitCondition says what Next waits for after a step.
 type waitCondition struct {
-	hasResult      bool            // Next has a result and does not wait
-	allFilteredOut bool            // there were messages, but none matched
-	wake           <-chan struct{} // an additional channel to wait on
+	hasResult      bool             // Next has a result and does not wait
+	allFilteredOut bool             // there were messages, but none matched
+	wake           <-chan struct{}  // an additional channel to wait on
+	retry          <-chan time.Time // ends a backoff
 }
 
 // closedChan is a closed channel: the next step follows immediately.
@@ -111,7 +113,7 @@ func (s *Subscription) tryNextBatch(ctx context.Context) (batch domain.StreamBat
 		s.err = s.translateRingError(s.ring.endError())
 		return batch, w, s.err
 	}
-	messages, w, err := s.nextMessages(room)
+	messages, w, err := s.takeMessages(ctx, room)
 	if err != nil {
 		s.err = s.translateRingError(err)
 		return batch, w, s.err
@@ -194,6 +196,20 @@ func (s *Subscription) freeWindowBytes() int {
 	return free
 }
 
+// takeMessages returns the next messages up to the first one that the point holds back, and removes them from the page.
+func (s *Subscription) takeMessages(ctx context.Context, room int) ([]*domain.StreamMessage, waitCondition, error) {
+	messages, w, err := s.nextMessages(room)
+	if len(messages) > 0 && s.heldKeys != nil {
+		var n int
+		n, w, err = s.holdBack(ctx, messages)
+		messages = messages[:n:n]
+	}
+	if len(s.page) > 0 {
+		s.page = s.page[len(messages):]
+	}
+	return messages, w, err
+}
+
 // nextMessages returns the next messages, if the ring or a page has them.
 func (s *Subscription) nextMessages(room int) ([]*domain.StreamMessage, waitCondition, error) {
 	s.discardPrefetchedBelow(s.nextOffset()) // otherwise an outdated page would delay the next one
@@ -213,7 +229,6 @@ func (s *Subscription) nextMessages(room int) ([]*domain.StreamMessage, waitCond
 		messages = s.page[:n:n]
 		at = s.ring.bounds()
 		err = s.ring.endError()
-		s.page = s.page[len(messages):]
 	} else {
 		messages, at, err = s.ring.read(next, room)
 	}
@@ -284,19 +299,14 @@ func (s *Subscription) advanceAndFilter(messages []*domain.StreamMessage) ([]*do
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.next = max(s.next, last.Offset+1) // a commit may already have advanced s.next past these messages
-	partitions := 1
-	if s.inConsumerGroup() {
-		partitions = s.membership.partitionCount
-	}
 	var leases []domain.Lease
 	messages = slices.DeleteFunc(messages, func(m *domain.StreamMessage) bool {
-		partition := partitionOf(m.RoutingKey, partitions)
-		sh := s.partitions[partition]
-		if sh == nil || m.Offset < sh.resumeOffset || s.subscribedReply.Filtered && !s.membership.filter(m) {
+		partition, sh := s.partitionFor(m)
+		if sh == nil {
 			return true
 		}
 		sh.readUpTo = m.Offset + 1
-		if s.request.Pattern != "" && !s.pattern.Match(m.RoutingKey) {
+		if !s.matchesPattern(m) {
 			return true // filtered out by the key pattern; a later commit covers it
 		}
 		sh.sentUpTo = m.Offset + 1
@@ -312,6 +322,24 @@ func (s *Subscription) advanceAndFilter(messages []*domain.StreamMessage) ([]*do
 		return false
 	})
 	return messages, leases
+}
+
+// partitionFor returns the partition of a message. The second result is nil if the message is another member's, was passed
+// already, or does not match the point's filter. The caller holds mu.
+func (s *Subscription) partitionFor(m *domain.StreamMessage) (int, *assignedPartition) {
+	partition := 0
+	if s.inConsumerGroup() {
+		partition = partitionOf(m.RoutingKey, s.membership.partitionCount)
+	}
+	sh := s.partitions[partition]
+	if sh == nil || m.Offset < sh.resumeOffset || s.membership != nil && s.membership.filter != nil && !s.membership.filter(m) {
+		return partition, nil
+	}
+	return partition, sh
+}
+
+func (s *Subscription) matchesPattern(m *domain.StreamMessage) bool {
+	return s.request.Pattern == "" || s.pattern.Match(m.RoutingKey)
 }
 
 // newBatch makes the result of Next.

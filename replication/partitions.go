@@ -36,6 +36,9 @@ func (s *Subscription) join(ctx context.Context) error {
 	m := s.membership
 	s.stream = streamState{channel: m.channel, name: m.stream, epoch: m.epoch, first: m.firstOffsetAtJoin, end: m.endOffsetAtJoin}
 	s.next = m.endOffsetAtJoin
+	if m.holdsKeys {
+		s.heldKeys = newHeldKeys()
+	}
 	if _, err := s.syncPartitions(); err != nil {
 		m.leave()
 		return err
@@ -45,7 +48,8 @@ func (s *Subscription) join(ctx context.Context) error {
 	s.subscribedReply.Resumed = m.pointExisted
 	s.reportedPauseReason = m.currentPauseReason()
 	s.subscribedReply.Generation = m.pointGeneration
-	s.subscribedReply.Filtered = m.filter != nil
+	s.subscribedReply.Filtered = m.filter != nil || m.holdsKeys
+	s.subscribedReply.HoldKeys = m.holdsKeys
 	s.subscribedReply.Paused = s.reportedPauseReason
 	s.subscribedReply.Leases = s.leases()
 	s.subscribedReply.AutoCommit = s.enableAutoCommit
@@ -94,6 +98,10 @@ func (s *Subscription) syncPartitions() (changed bool, err error) {
 	s.partitions = shares
 	if changed && len(shares) > 0 {
 		s.next = s.minOffset()
+	}
+	if changed && s.heldKeys != nil {
+		s.heldKeys.isLoaded = false // a partition's last owner may have parked messages since
+		clear(s.heldKeys.freeBelow)
 	}
 	return changed, nil
 }
@@ -191,9 +199,10 @@ func (s *Subscription) Ack(by domain.Lease, offset domain.Offset) error {
 	wasFull := s.freeWindowSlots() == 0
 	freed := sh.unacked.ack(offset)
 	sh.ackedUpTo = max(sh.ackedUpTo, offset+1)
+	mayPark := s.subscribedReply.HoldKeys && sh.ackedUpTo >= sh.sentUpTo
 	s.mu.Unlock()
 	s.membership.signalProgress()
-	if freed && wasFull { // otherwise Next does not wait for room
+	if freed && wasFull || mayPark { // otherwise Next does not wait for this ack
 		signal(s.windowFreed)
 	}
 	return nil

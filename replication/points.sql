@@ -278,6 +278,7 @@ begin
     -- These locks order every commit either before the reset event or after this transaction.
     perform from leat.point_cursors c where c.channel_id = stream_start.channel_id and c.name = point order by c.partition for update;
     if skips then
+        perform leat_core.refuse_reset_before_parked(old_point, stream, stream_start.next_offset);
         noted := old_point.failures || jsonb_build_object('uncheckedReset', jsonb_build_object(
             'from', coalesce((old_point.failures #>> '{uncheckedReset,from}')::bigint, (
                 select min(c.next_offset) from leat.point_cursors c where c.channel_id = stream_start.channel_id and c.name = point)),

@@ -48,11 +48,12 @@ type Subscription struct {
 	pageCursor          streamlog.Cursor // the next read of the table begins here
 	page                []*domain.StreamMessage
 	pageReadRunning     bool
-	membershipChanged   bool   // the membership has changed
-	reportedPauseReason string // the pause reason last reported to the subscriber
-	reportedFullWindow  bool   // a batch has had WindowFull
-	erasureCount        int64  // the hub's, when the subscription last followed it
-	err                 error  // why the subscription ended
+	membershipChanged   bool      // the membership has changed
+	reportedPauseReason string    // the pause reason last reported to the subscriber
+	reportedFullWindow  bool      // a batch has had WindowFull
+	erasureCount        int64     // the hub's, when the subscription last followed it
+	heldKeys            *heldKeys // nil unless the point holds keys
+	err                 error     // why the subscription ended
 
 	mu             sync.Mutex
 	next           domain.Offset              // the subscription has delivered or skipped all messages before it

@@ -100,6 +100,7 @@ func (c *connection) translateDeleteError(err error, noun, name string) error {
 // deleteChannel deletes a channel, and then the auto-delete exchanges that lost their last binding. The precondition
 // has the channel's id, so a retry never hits a new channel of the same name.
 func (c *connection) deleteChannel(name string, only commands.Precondition) error {
+	only.Unheld = true // AMQP has no way to force a deletion, or not to
 	c.awaitExpirySweep(only)
 	var sources []commands.Declared
 	err := c.retryWhileUnavailable(func(ctx context.Context) (err error) {

@@ -55,7 +55,9 @@ func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) 
 	s.handledAtLastAck = s.handledCount
 	// Messages that come again take room in the window too, although no handler gets them.
 	s.acksAtOnce = !s.inGroup && s.nextReceiveOffset-frame.Next > domain.Offset(s.config.Window/2)
-	if p.autoCommit = s.commitsEnabled() && s.config.CommitEvery == 0 && s.config.CommitInterval == 0; p.autoCommit {
+	// At a held message, the broker waits for the commit of the earlier ones, so that must not wait for further messages.
+	leavesTiming := frame.HoldKeys || s.config.CommitEvery == 0 && s.config.CommitInterval == 0
+	if p.autoCommit = s.commitsEnabled() && leavesTiming; p.autoCommit {
 		p.pendingFrames = append(p.pendingFrames, api.AutoCommitFrame{Type: api.FrameAutoCommit})
 	}
 	if frame.Erasures {

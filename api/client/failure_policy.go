@@ -26,6 +26,9 @@ var errAssignmentLost = errors.New("the message was withdrawn")
 // the point has already passed the message, as after a report whose response was lost. The error is point_moved if the
 // point was reset since the delivery, and point_taken if another reader has the point or the partition.
 //
+// If the point parks the message and holds its key, the error is point_moved too, with the subcode parked. After that error,
+// handle no further message with the same Generation: those that are not held come again.
+//
 // If the response is lost, it repeats the report for up to a minute, and the attempt counts once.
 func (c *Client) ReportFailure(ctx context.Context, stream, point string, m Message, reason string) (api.PointOutcome, error) {
 	c = c.withLogID(m.Log)
@@ -143,6 +146,9 @@ func (p failureReporter) retryMessage(ctx context.Context, m Message) error {
 		log := p.subscription.log.With("offset", m.Offset, "message", m.MessageID)
 		log.Warn("the handler failed", "error", reasonOf(failure))
 		result, err := p.subscription.client.ReportFailure(ctx, p.subscription.stream, p.subscription.config.Point, m, reasonOf(failure))
+		if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Subcode == domain.SubcodeParked {
+			log.Warn("the message was parked, and its key is held")
+		}
 		switch {
 		case result.Outcome == "parked":
 			log.Warn("the message was parked")

@@ -43,7 +43,7 @@ type SubscribeConfig struct {
 	NoCommit bool
 	// With CommitEvery, the client commits after this number of messages. With
 	// CommitInterval, it commits after this time. It always commits at the end. Default: 0,
-	// which leaves the timing to the server.
+	// which leaves the timing to the server. So does a point that holds keys.
 	CommitEvery    int
 	CommitInterval time.Duration
 

@@ -76,10 +76,14 @@ var dependentKinds = map[string]struct {
 	"relay":       {"relay", "can no longer publish its rows", access.Read, true},
 	"deadLetters": {"queue", "stops forwarding its dead letters, and only keeps them", access.OnChannel, false},
 	"parking":     {"replication point", "can no longer park a failed message, and stops at it instead", access.Consume | access.Read, false},
+	"holding":     {"replication point", "releases its held keys, so their later messages go on without the parked ones, and stops at a failed message", access.Consume | access.Read, false},
 }
 
 func (s *server) effectOn(c *call, d queries.Dependent) api.DeletionEffect {
 	kind := dependentKinds[d.Kind]
+	if d.Kind == "holding" {
+		d.Kind = "parking"
+	}
 	scope := d.Channel
 	if kind.global {
 		scope = ""

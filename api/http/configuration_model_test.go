@@ -341,6 +341,9 @@ func (g *configGenerator) points() []object {
 			queue := g.channel(shaped("queue", "fifo", "amqp"))
 			point := g.some(object{"match": g.match(""), "maxAttempts": 1 + g.IntN(9), "retry": object{"baseDelay": "2s"}, "parkIn": queue})
 			point["stream"], point["point"], point["partitions"] = stream, name, 1+int(name[len(name)-1])%3
+			if point["parkIn"] != nil {
+				point["holdKeys"] = false // the queue has a random policy
+			}
 			if points = append(points, point); point["parkIn"] != nil && len(g.referred) == 0 {
 				g.referred = append(g.referred, queue)
 			}

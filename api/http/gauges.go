@@ -99,6 +99,7 @@ func pointGauges(now time.Time) []gauge[eventstore.Point] {
 		{"stream_point_paused", "1: the replication point is paused.", func(p *eventstore.Point) float64 { return boolToFloat(p.Paused != "") }},
 		{"stream_point_stopped", "1: the replication point has stopped at a poison message.", func(p *eventstore.Point) float64 { return boolToFloat(hasStopped(p)) }},
 		{"stream_point_retry_attempts", "Failed attempts at the message that the replication point is retrying, or 0. In a group, the highest number.", retryAttempts},
+		{"stream_point_held_keys", "Routing keys whose messages the replication point parks, because an earlier one is parked. With 1,000, it stops at the next poison message.", func(p *eventstore.Point) float64 { return float64(p.HeldKeys) }},
 		{"stream_point_lag_seconds", "Age of the oldest uncommitted message.", func(p *eventstore.Point) float64 { return p.Age.Seconds() }},
 		{"stream_point_unattended_seconds", "How long the replication point has had messages and no reader.", func(p *eventstore.Point) float64 { return alerts.PointUnattended(p, now).Seconds() }},
 	}

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"cmp"
+	"errors"
 	"net/http"
 	"time"
 
@@ -70,7 +71,7 @@ func (s *server) respondWithWaitOutcome(c *call, offset domain.Offset, outcome s
 // to publish to it.
 func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 	if patch == (api.PointPatch{}) {
-		return invalidFieldError("paused", "must be given, or match, maxAttempts, parkIn, retry, partitions, singleActive or expectedWait")
+		return invalidFieldError("paused", "must be given, or match, maxAttempts, parkIn, holdKeys, retry, partitions, singleActive or expectedWait")
 	}
 	if patch.Paused != nil && !eventstore.IsLabel(*patch.Paused) {
 		return invalidFieldError("paused", eventstore.LabelRule)
@@ -82,7 +83,7 @@ func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 	}
 	settings := commands.PointPatch{
 		Match: patch.Match, MaxAttempts: patch.MaxAttempts, ParkIn: patch.ParkIn, Retry: patch.Retry, Partitions: patch.Partitions, SingleActive: patch.SingleActive,
-		ExpectedWait: (*time.Duration)(patch.ExpectedWait),
+		ExpectedWait: (*time.Duration)(patch.ExpectedWait), HoldKeys: patch.HoldKeys,
 	}
 	if settings != (commands.PointPatch{}) {
 		s.Points.Flush(c.ctx(), c.nameParam(), c.pathParam("point")) // store pending commits first: a new generation ends the readers' leases
@@ -98,6 +99,8 @@ func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 
 var failPointDoc = operation{
 	id: "failPoint", summary: "Count a failed attempt at the next message of a point, and apply its failure policy",
+	description: "If the point parks the message and holds its key, the response is point_moved with the subcode parked: the reader has to " +
+		"discard the messages that it has received, because they may have that key.",
 	bodies: jsonBody[api.PointFailure](), responses: okResponses[api.PointOutcome]("What became of the message."),
 
 	inputClass: priority.Settlement,
@@ -116,6 +119,9 @@ func (s *server) failPoint(c *call) error {
 		Stream: c.nameParam(), Point: c.pathParam("point"), Actor: c.actor, Offset: *failure.Offset, Reason: failure.Reason,
 		Lease: failure.Lease, Generation: failure.Generation, Reader: failure.Reader, ReportID: failure.ReportID,
 	})
+	if e, ok := errors.AsType[*domain.Error](err); ok && e.Subcode == domain.SubcodeParked {
+		s.Points.Changed()
+	}
 	if err != nil {
 		return err
 	}

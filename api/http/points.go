@@ -259,7 +259,7 @@ func pointOf(p *eventstore.Point) api.Point {
 		LagSeconds: api.SecondsOf(p.Age), Age: api.Duration(p.Age), MaxAttempts: p.MaxAttempts, ParkIn: p.ParkIn,
 		Paused: p.Paused, CreatedAt: p.CreatedAt.UTC(), Members: make([]api.PointMember, len(p.Members)),
 		Retry: &p.Retry, Match: p.Match, Generation: p.Generation, SingleActive: p.SingleActive, Retrying: p.Retrying,
-		ExpectedWait: api.Duration(p.ExpectedWait),
+		ExpectedWait: api.Duration(p.ExpectedWait), HoldKeys: p.HoldKeys, HeldKeys: p.HeldKeys,
 	}
 	if len(p.Partitions) > 1 {
 		wire.Partitions = make([]api.PointPartition, len(p.Partitions))

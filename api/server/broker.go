@@ -157,7 +157,7 @@ func (b *broker) setUpLog(config Config) {
 // setUpStreams sets up the replication points, the hub that serves subscribers, and the WAL tail that feeds it.
 func (b *broker) setUpStreams(config Config, id string) {
 	b.points = replication.NewPoints(replication.PointsConfig{Pool: b.pool, Logger: b.logger, Broker: id})
-	b.hub = replication.NewHub(replication.HubConfig{Pool: b.pool, Logger: b.logger, Points: b.points, Notifier: b.notifier})
+	b.hub = replication.NewHub(replication.HubConfig{Pool: b.pool, Logger: b.logger, Points: b.points, Parking: b.commands, Notifier: b.notifier})
 	wanted := b.hub.Reading
 	if config.Tail == TailWAL {
 		wanted = nil // read the write-ahead log all the time, not only while streams have readers

@@ -106,10 +106,31 @@ func (d *doctor) checkConsumers(ctx context.Context) {
 			d.pass("queues", "")
 		}
 	}
-	if d.hasAlertState && !d.reportAlerts("readers") {
-		d.pass("readers", "")
+	if d.hasAlertState {
+		firing := d.reportAlerts("readers")
+		if holding := d.reportHeldKeys(); !firing && !holding {
+			d.pass("readers", "")
+		}
 	}
 	d.reportRetryingPoints(ctx)
+}
+
+// reportHeldKeys reports whether any point holds keys. It adds only notices, because the alerts of the parking queue tell when a
+// repair is overdue.
+func (d *doctor) reportHeldKeys() (found bool) {
+	for _, p := range d.alertState.Points {
+		if p.HeldKeys == 0 {
+			continue
+		}
+		found = true
+		keys := "1 key"
+		if p.HeldKeys > 1 {
+			keys = fmt.Sprintf("%d keys", p.HeldKeys)
+		}
+		d.notice("readers", literal.ShellCommand("leat channel show", []string{p.ParkIn})+" -- fix the handler, and consume this queue with it",
+			"point %s of stream %s holds %s, whose messages wait in queue %s", p.Name, p.Stream, keys, p.ParkIn)
+	}
+	return found
 }
 
 // retryingPointsSQL describes the points that have been retrying a message for two minutes at the time $1. A point keeps

@@ -115,6 +115,7 @@ const (
 	SubcodeGap          = "gap"           // the events were in a gap of the log, and not dropped by retention
 	SubcodeNoConsumer   = "no_consumer"   // the queue has no consumer of this name
 	SubcodeNoRoute      = "no_route"      // the HTTP API has no such route
+	SubcodeParked       = "parked"        // the failure report has parked the message, and the point now holds its key
 )
 
 // Error is the error of every command and query that refuses a call. Find it with

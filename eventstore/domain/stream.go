@@ -229,7 +229,8 @@ type Subscribed struct {
 	// ends the subscription.
 	Generation Position
 	Reader     Reader // identifies the subscriber in commits; zero without a point, and in a group
-	Filtered   bool   // the point has a filter, so offsets may be missing
+	Filtered   bool   // the point has a filter or holds keys, so offsets may be missing
+	HoldKeys   bool   // at a held message, delivery waits until the earlier ones are committed
 	Paused     string // why the point delivers no messages now
 }
 

@@ -17,6 +17,8 @@ type PointSettings struct {
 	ParkIn      string      `json:"parkIn,omitempty" doc:"queue that gets a copy of such a message, while the point moves on; default: the point stops"`
 	Retry       *RetryPatch `json:"retry,omitempty" doc:"backoff between attempts; the default maxDelay of a point is 30s"`
 
+	HoldKeys *bool `json:"holdKeys,omitempty" doc:"while parkIn has a message of a routing key, the point parks that key's later messages too, so that they stay in order; default: as the point has it, or with a new parkIn, whether that is a FIFO queue"`
+
 	SingleActive *bool `json:"singleActive,omitempty" doc:"one reader is active, and the others wait and take over when it leaves. With several partitions, that holds for each of them anyway; false: a new reader ends the one before it; default: as the point has it, or false for a new point"`
 
 	ExpectedWait Duration `json:"expectedWait,omitempty" doc:"how long messages may wait for this point before an alert fires; default: the stream's expectedWait"`
@@ -74,6 +76,9 @@ func (s PointSettings) Settings() Settings {
 	s.Partitions = cmp.Or(s.Partitions, 1)
 	if s.SingleActive != nil && !*s.SingleActive {
 		s.SingleActive = nil
+	}
+	if s.HoldKeys != nil && !*s.HoldKeys {
+		s.HoldKeys = nil
 	}
 	all := SettingsOf(s)
 	for _, name := range []string{"stream", "point", "from"} {

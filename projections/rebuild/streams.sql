@@ -120,9 +120,9 @@ language sql stable set search_path = '' as $$
         where t.kind in ('point.created', 'point.reset')
         order by t.channel_id, t.name, t.position desc
     ), renewed as ( -- the last event that started a new point generation
-        select t.channel_id, t.name, max(t.position) as position
+        select t.channel_id, t.name, max(coalesce((t.data ->> 'generation')::bigint, t.position)) as position
         from told t
-        where t.kind in ('point.created', 'point.reset') or t.data ?| '{match,partitions}' or t.data ->> 'outcome' = 'skipped'
+        where t.kind in ('point.created', 'point.reset') or t.data ?| '{match,partitions,generation}' or t.data ->> 'outcome' = 'skipped'
         group by t.channel_id, t.name
     ), shared as (
         select distinct on (t.channel_id, t.name) t.channel_id, t.name, (t.data ->> 'partitions')::smallint as partitions,

@@ -153,6 +153,7 @@ language sql stable as $$
     select jsonb_build_object(
         'maxAttempts', coalesce(p.failures -> 'maxAttempts', '5'),
         'parkIn', coalesce(p.failures ->> 'parkIn', ''),
+        'holdKeys', leat_core.holds_keys(p),
         'expectedWait', coalesce(p.failures -> 'expectedWait', '0'),
         'retry', '{"strategy": "exponential", "baseDelay": 1, "maxDelay": 30, "jitter": 0.2}' || coalesce(p.failures -> 'retry', '{}'))
 $$;

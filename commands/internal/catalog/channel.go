@@ -119,6 +119,7 @@ type Precondition struct {
 	Unused   bool             `json:"unused,omitempty"`   // requires no consumer, mirror or other actor's lease; else channel_in_use
 	Idle     bool             `json:"idle,omitempty"`     // requires that the idle timeout has expired; else channel_in_use
 	Unlinked bool             `json:"unlinked,omitempty"` // requires no outgoing link except MatchUnmatched; else channel_in_use
+	Unheld   bool             `json:"unheld,omitempty"`   // requires that no replication point holds keys in it; else channel_in_use
 }
 
 func (p Precondition) newRequest(f *check.Faults, op, name string) changeRequest {

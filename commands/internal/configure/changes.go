@@ -32,12 +32,17 @@ type planExecutor struct {
 	desiredLinks   map[string]spec.LinkSpec      // the configuration's links, keyed by their name in the plan
 	existingLinks  map[string]domain.LinkID      // the existing links
 	points         map[string]spec.PointSettings // configured and existing replication points, keyed by their name in the plan
+	holding        map[string]bool               // the existing points that hold keys
 }
 
 func (d currentCatalog) newExecutor(tx pgx.Tx, c catalog.Declarations, to spec.Configuration, how Request) *planExecutor {
 	work := &planExecutor{
 		Declarations: c, db: stmt.Savepoints{Tx: tx}, actor: how.Actor, force: how.Force, mayDeleteLinks: how.Prune || how.Once, desired: to, current: d,
 		desiredLinks: map[string]spec.LinkSpec{}, existingLinks: map[string]domain.LinkID{}, points: map[string]spec.PointSettings{},
+		holding: map[string]bool{},
+	}
+	for _, s := range d.Points {
+		work.holding[s.Name()] = s.HoldKeys != nil && *s.HoldKeys
 	}
 	for _, s := range slices.Concat(d.Points, to.Points) {
 		work.points[s.Name()] = s
@@ -82,7 +87,8 @@ type step struct {
 }
 
 // actionDetach is a step that precedes the deletion of a queue, and clears its deadLetterTo. Channels can then be deleted
-// in any order, even if they take each other's dead letters.
+// in any order, even if they take each other's dead letters. It also frees a queue in which a point stops holding keys, so that
+// the same file can change the queue, or give it to another point.
 const actionDetach = "detach"
 
 // sortKey is a step's sort key. Links and dead-letter routes that go away are removed first, because they may conflict
@@ -113,6 +119,8 @@ func (c *planExecutor) applyChanges(ctx context.Context, changes []spec.Change) 
 		}
 		steps = append(steps, step{change.Action, change})
 		switch {
+		case change.Kind == kindPoint && c.leavesHoldingQueue(change):
+			steps = append(steps, step{actionDetach, change})
 		case change.Kind != kindChannel:
 		case change.Action == spec.ActionCreate && c.desired.Channels[change.Name].Policy.DeadLetterTo != nil:
 			steps = append(steps, step{spec.ActionChange, change})

@@ -57,6 +57,9 @@ func Export(c spec.Catalog, access bool) spec.Configuration {
 	for i, s := range all.Points {
 		if !hasQueue(all, s.ParkIn) {
 			all.Points[i].ParkIn = ""
+			all.Points[i].HoldKeys = nil
+		} else if all.Channels[s.ParkIn].Mode == spec.FIFO {
+			all.Points[i].HoldKeys = cmp.Or(s.HoldKeys, new(false)) // a new point would hold keys by default
 		}
 	}
 	return all

@@ -83,7 +83,7 @@ func (d currentCatalog) declaredItems(c spec.Configuration) map[itemKey]spec.Set
 		items[itemKey{kindLink, d.linkName(c, s)}] = s.Settings()
 	}
 	kept, _ := d.withKeptSharing(c.Points)
-	for _, s := range kept {
+	for _, s := range d.withHolding(c, kept) {
 		items[itemKey{kindPoint, s.Name()}] = s.Settings()
 	}
 	for name, s := range c.Relays {
@@ -138,6 +138,27 @@ func (d currentCatalog) withKeptSharing(declared []spec.PointSettings) (kept []s
 	return kept, warnings
 }
 
+// withHolding completes the points of c that omit holdKeys, as leat_core.with_parking does.
+func (d currentCatalog) withHolding(c spec.Configuration, declared []spec.PointSettings) []spec.PointSettings {
+	current := map[string]spec.PointSettings{}
+	for _, s := range d.Points {
+		current[s.Name()] = s
+	}
+	for i, s := range declared {
+		queue, listed := c.Channels[s.ParkIn]
+		if !listed {
+			queue = d.Channels[s.ParkIn]
+		}
+		now := current[s.Name()]
+		if s.ParkIn == now.ParkIn || s.ParkIn == "" && !hasQueue(d.Configuration, now.ParkIn) && !hasQueue(c, now.ParkIn) { // as in isNoChange
+			declared[i].HoldKeys = cmp.Or(s.HoldKeys, now.HoldKeys)
+		} else {
+			declared[i].HoldKeys = cmp.Or(s.HoldKeys, new(queue.Mode == spec.FIFO))
+		}
+	}
+	return declared
+}
+
 // checkLinks refuses a configuration that has a link twice.
 func (d currentCatalog) checkLinks(c spec.Configuration) error {
 	seen := map[string]bool{}
@@ -163,9 +184,29 @@ func checkPoints(c spec.Configuration) error {
 	return nil
 }
 
+// leavesHoldingQueue reports whether a point stops holding keys in its present queue.
+func (c *planExecutor) leavesHoldingQueue(change *spec.Change) bool {
+	affectsQueue := func(s spec.SettingChange) bool { return s.Setting == "parkIn" || s.Setting == "holdKeys" }
+	return c.holding[change.Name] && (change.Action == spec.ActionDelete || slices.ContainsFunc(change.Settings, affectsQueue))
+}
+
+// detachPoint ends a point's use of the queue in which it holds keys. That is refused while it holds any, unless the file
+// turns holdKeys off or prunes the point.
+func (c *planExecutor) detachPoint(ctx context.Context, change *spec.Change) error {
+	s := c.points[change.Name]
+	patch := points.Patch{ParkIn: new("")}
+	if change.Action == spec.ActionDelete || s.HoldKeys != nil && !*s.HoldKeys {
+		patch = points.Patch{HoldKeys: new(false)}
+	}
+	return points.Alter(ctx, c.db, c.actor, s.Stream, s.Point, patch)
+}
+
 func (c *planExecutor) applyPoint(ctx context.Context, action string, change *spec.Change) error {
 	s := c.points[change.Name].Complete()
-	if action == spec.ActionDelete {
+	switch action {
+	case actionDetach:
+		return c.detachPoint(ctx, change)
+	case spec.ActionDelete:
 		return points.Delete(ctx, c.db, c.actor, s.Stream, s.Point)
 	}
 	change.Warning = cmp.Or(patternWarning(*s.Match), s.Retry.Warning())
@@ -180,6 +221,7 @@ func (c *planExecutor) applyPoint(ctx context.Context, action string, change *sp
 			patch.MaxAttempts = &s.MaxAttempts
 			patch.ParkIn = &s.ParkIn
 			patch.Retry = s.Retry
+			patch.HoldKeys = s.HoldKeys
 		}
 	}
 	if action == spec.ActionChange {

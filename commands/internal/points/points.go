@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"slices"
 	"time"
 
 	"leat/commands/internal/check"
@@ -25,6 +26,7 @@ type Patch struct {
 	MaxAttempts *int
 	ParkIn      *string
 	Retry       *spec.RetryPatch
+	HoldKeys    *bool
 
 	Partitions   *int
 	SingleActive *bool
@@ -38,7 +40,7 @@ select leat_core.share_point($1, $2, $3, $4, nullif($5, ''))`
 	setMatchSQL = `-- commands.setMatch
 select leat_core.set_match($1, $2, leat_core.parsed_match($3), nullif($4, ''))`
 	setFailurePolicySQL = `-- commands.setFailurePolicy
-select leat_core.set_failure_policy($1, $2, $3, $4, $5::text::jsonb, nullif($6, ''))`
+select leat_core.set_failure_policy($1, $2, $3, $4, $5::text::jsonb, nullif($6, ''), $7)`
 	setExpectedWaitSQL = `-- commands.setExpectedWait
 select leat_core.set_expected_wait($1, $2, $3, nullif($4, ''))`
 )
@@ -72,8 +74,9 @@ func Alter(ctx context.Context, db stmt.Querier, actor, stream, point string, p 
 	if p.ExpectedWait != nil {
 		statements = append(statements, stmt.NoRow(setExpectedWaitSQL, stream, point, p.ExpectedWait.Seconds(), actor))
 	}
-	if len(statements) == 0 || p.MaxAttempts != nil || p.ParkIn != nil || p.Retry != nil {
-		statements = append(statements, stmt.NoRow(setFailurePolicySQL, stream, point, p.MaxAttempts, p.ParkIn, retry, actor))
+	if len(statements) == 0 || p.MaxAttempts != nil || p.ParkIn != nil || p.Retry != nil || p.HoldKeys != nil {
+		// This comes first, because it may need the topology lock, which precedes the lock on the point.
+		statements = slices.Insert(statements, 0, stmt.NoRow(setFailurePolicySQL, stream, point, p.MaxAttempts, p.ParkIn, retry, actor, p.HoldKeys))
 	}
 	return stmt.Run(ctx, db, statements...)
 }

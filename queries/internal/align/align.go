@@ -188,7 +188,7 @@ func (a *aligner) checkForMissing(ctx context.Context) (result domain.Alignment,
 		return result, err
 	}
 	if found.Missing != noOffset {
-		return a.requestPointReset(found), nil
+		return a.withRepairWarning(ctx, a.requestPointReset(found))
 	}
 	for _, partition := range due {
 		row := a.searchProgressRow(partition, gaps[partition], found)
@@ -227,6 +227,20 @@ func (a *aligner) requestPointReset(found searchResult) domain.Alignment {
 	warning := fmt.Sprintf("The read model lacks offset %d, which the point had passed. The point was reset to deliver it again.", found.Missing)
 	a.resetTo = new(min(found.Missing, slices.Min(a.Cursors)))
 	return domain.Alignment{Discard: true, Warning: warning}
+}
+
+// withRepairWarning completes the warning of a reset. The reset does not bring back the parked messages before it, and a restore
+// may have undone their repair. Without a reset, nothing shows the broker that there was a restore.
+func (a *aligner) withRepairWarning(ctx context.Context, result domain.Alignment) (domain.Alignment, error) {
+	if a.resetTo == nil || a.ParkIn == "" {
+		return result, nil
+	}
+	offset, err := a.findFirstRepaired(ctx, *a.resetTo)
+	if err == nil && offset != noOffset {
+		result.Warning += fmt.Sprintf(" The read model may also lack messages that were applied from queue %s, the first at offset %d, and those do not "+
+			"come again. If it was restored to a time before that repair, rebuild it.", a.ParkIn, offset)
+	}
+	return result, err
 }
 
 // repartition converts a read model's stored offsets after the number of partitions has changed. Unless the new number is

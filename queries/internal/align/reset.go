@@ -31,15 +31,18 @@ func (a *aligner) checkReset(ctx context.Context, partitions int) (string, error
 	reset := func(from string) string {
 		return literal.ShellCommand("leat point reset", []string{a.stream, a.point}, "--from", from)
 	}
-	var loss string
+	var notes string
+	if a.ParkIn != "" {
+		notes = fmt.Sprintf(" Before that reset, also purge queue %s, and delete the rows of its consumer's inbox.", a.ParkIn)
+	}
 	if a.First > 0 {
-		loss = fmt.Sprintf(" A rebuild will lack the messages before offset %d, which retention has removed.", a.First)
+		notes += fmt.Sprintf(" A rebuild will lack the messages before offset %d, which retention has removed.", a.First)
 	}
 	return fmt.Sprintf("Point %s was reset to offset %d, but the read model has stored offset %d, so its projector would not apply those messages again. "+
 		"To rebuild the read model, stop its projectors, empty its tables, delete its stored offsets (by default with "+
 		"`delete from leat_offsets where stream = %s and point = %s`), run `%s`, and start the projectors.%s "+
 		"If its tables are untouched, you can undo the reset instead: run `%s`, and start the projectors.",
-		a.point, next, newest, sqlText(a.stream), sqlText(a.point), reset("earliest"), loss, reset(resume.String())), nil
+		a.point, next, newest, sqlText(a.stream), sqlText(a.point), reset("earliest"), notes, reset(resume.String())), nil
 }
 
 // resumeOffset returns the first offset in [low, high) that the read model needed before the unchecked resets, or high.

@@ -12,7 +12,7 @@ import (
 const pointStateSQL = `-- align.pointState
 select p.channel_id, p.generation, s.first_offset, s.end_offset,
        array(select c.next_offset from leat.point_cursors c where c.channel_id = p.channel_id and c.name = p.name order by c.partition),
-       a.ids, a.keys, p.failures -> 'uncheckedReset'
+       a.ids, a.keys, p.failures -> 'uncheckedReset', coalesce(p.failures ->> 'parkIn', '')
 from leat_core.find_start($1) s
 join leat.points p on p.channel_id = s.channel_id and p.name = $2
 cross join lateral (
@@ -32,6 +32,7 @@ type pointState struct {
 	IDs        []domain.MessageID // ID at each applied offset, clamped to the stream's end; 0 if no longer in the log
 	Keys       []string
 	Reset      *uncheckedReset // nil if there is none
+	ParkIn     string
 }
 
 func (a *aligner) loadPointState(ctx context.Context) (err error) {
@@ -139,5 +140,17 @@ where p.channel_id = $1 and p.name = $2`
 // findFirstGivenUp returns the first offset of a partition in [low, high) that the point has parked or skipped, or -1.
 func (a *aligner) findFirstGivenUp(ctx context.Context, partition int, low, high domain.Offset) (domain.Offset, error) {
 	found, err := query[struct{ Offset domain.Offset }](ctx, a, firstGivenUpSQL, a.Channel, a.point, partition, low, high)
+	return found.Offset, err
+}
+
+const firstRepairedSQL = `-- align.firstRepaired
+select coalesce(leat_core.first_repaired(p, $3, $4), -1)
+from leat.points p
+where p.channel_id = $1 and p.name = $2`
+
+// findFirstRepaired returns the first offset below a bound whose parked copy was acked after the read model's newest message
+// was published, or -1.
+func (a *aligner) findFirstRepaired(ctx context.Context, below domain.Offset) (domain.Offset, error) {
+	found, err := query[struct{ Offset domain.Offset }](ctx, a, firstRepairedSQL, a.Channel, a.point, a.newestApplied().MessageID, below)
 	return found.Offset, err
 }

@@ -1795,7 +1795,11 @@ class Point(TypedDict):
     expectedWait: NotRequired[str]
     """how long messages may wait for this point before an alert fires; absent: the stream's expectedWait applies"""
     generation: NotRequired[int]
-    """changes with each reset or skip, and with match, partitions and singleActive"""
+    """changes with each reset or skip, with match, partitions, singleActive and holdKeys, and when a key becomes held"""
+    heldKeys: NotRequired[int]
+    """number of such keys. With 1000, the point stops at the next message that it gives up on"""
+    holdKeys: NotRequired[bool]
+    """while parkIn has a message of a routing key, the point parks that key's later messages too"""
     lag: int
     """number of messages from next on that the stream still keeps; for a group, some of them may be committed. With a filter, those among the first 1000 that do not match are left out"""
     lagSeconds: float
@@ -1890,6 +1894,8 @@ class PointPartition(TypedDict):
 class PointPatch(TypedDict):
     expectedWait: NotRequired[str]
     """how long messages may wait for this point before an alert fires; 0s: the stream's expectedWait applies. It needs the right configure, whereas the other fields need consume"""
+    holdKeys: NotRequired[bool]
+    """while parkIn has a message of a routing key, park that key's later messages too, so that they stay in order; default with a new parkIn: whether that is a FIFO queue. The readers connect again"""
     match: NotRequired[Match]
     """new filter, for all messages that are not committed; {} removes it. The readers connect again"""
     maxAttempts: NotRequired[int]
@@ -1925,6 +1931,8 @@ PointSettings = TypedDict(
         "expectedWait": "NotRequired[str]",
         # where a new point begins; default earliest. An existing point does not move
         "from": "NotRequired[Literal[\"earliest\", \"latest\"]]",
+        # while parkIn has a message of a routing key, the point parks that key's later messages too, so that they stay in order; default: as the point has it, or with a new parkIn, whether that is a FIFO queue
+        "holdKeys": "NotRequired[bool]",
         # filter for all readers, with a pattern or headers as in a link; default: all messages
         "match": "NotRequired[Match]",
         # reported failures after which the point gives up on a message, 1 to 1000; default 5
@@ -3312,11 +3320,13 @@ class SubscribedFrame(TypedDict):
     erasures: NotRequired[bool]
     """true: on a WebSocket, the broker accepts an AcceptErasedFrame"""
     filtered: NotRequired[bool]
-    """true: the point has a filter, so offsets may be missing"""
+    """true: the point has a filter or holds keys, so offsets may be missing"""
     first: int
     """first offset that the stream keeps"""
     generation: NotRequired[int]
     """generation of the point; commits and failure reports over HTTP repeat it, so that they cannot undo a reset"""
+    holdKeys: NotRequired[bool]
+    """true: the point holds the keys of parked messages. At a held message, delivery waits until the earlier ones are committed, so do not put off a commit until more messages come"""
     leases: NotRequired[list[str] | None]
     """partitions of this member of a group; perhaps none at first"""
     log: NotRequired[str]

@@ -196,6 +196,9 @@ func pointState(p *api.Point) string {
 	if len(p.Retrying) > 0 {
 		return "retrying " + retryText(p, p.Retrying[0])
 	}
+	if p.Paused == "" && p.HeldKeys > 0 {
+		return "holds " + pluralize(p.HeldKeys, "key")
+	}
 	if p.Paused == "" {
 		return emptyCell
 	}
@@ -256,6 +259,9 @@ func (c *call) printPoint(p *api.Point, err error) error {
 		}
 		if p.ParkIn != "" {
 			t.row("parks in", fmt.Sprintf("%s, after %d attempts", p.ParkIn, p.MaxAttempts))
+		}
+		if p.HoldKeys {
+			t.row("held keys", p.HeldKeys)
 		}
 		if r := p.Retry; r != nil {
 			t.row("backoff", fmt.Sprintf("%s, %v to %v", r.Strategy, time.Duration(r.BaseDelay), time.Duration(r.MaxDelay)))

@@ -9,6 +9,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/eventstore/domain"
 )
 
 func pointAlterCommand(c *cli) *cobra.Command {
@@ -16,11 +17,12 @@ func pointAlterCommand(c *cli) *cobra.Command {
 		Use:   "alter <stream> <point>",
 		Short: "Change the settings of a replication point",
 		Long: "Change the settings of a replication point, also while it is in use. A new filter holds for all messages that\n" +
-			"are not committed. After a change of the filter, --partitions or --single-active, the readers connect again.",
+			"are not committed. After a change of the filter, --partitions, --single-active or --hold-keys, the readers connect again.",
 	}
 	flags := cmd.Flags()
 	attempts := flags.Int("max-attempts", 0, "reported failures after which the point gives up on a message")
 	queue := flags.String("park-in", "", `queue for such messages; "": the point stops at them`)
+	holdKeys := flags.Bool("hold-keys", false, "also park the later messages of a parked key, so that they stay in order; the default if --park-in names a new FIFO queue; =false turns this off")
 	strategy := flags.String("retry-strategy", "", "exponential doubles the backoff after each attempt, fixed keeps it")
 	baseDelay := flags.Duration("base-delay", 0, "backoff before the first retry; given alone, it raises a lower maximum; 1s for a new point")
 	maxDelay := flags.Duration("max-delay", 0, "maximum backoff before a retry; 30s for a new point")
@@ -36,6 +38,7 @@ func pointAlterCommand(c *cli) *cobra.Command {
 		}
 		patch := api.PointPatch{Match: match, MaxAttempts: flagIfSet(cmd, "max-attempts", attempts), ParkIn: flagIfSet(cmd, "park-in", queue)}
 		patch.Partitions = flagIfSet(cmd, "partitions", partitions)
+		patch.HoldKeys = flagIfSet(cmd, "hold-keys", holdKeys)
 		patch.SingleActive = flagIfSet(cmd, "single-active", singleActive)
 		patch.ExpectedWait = flagIfSet(cmd, "expected-wait", (*api.Duration)(expectedWait))
 		retry := api.RetryPatch{
@@ -46,7 +49,7 @@ func pointAlterCommand(c *cli) *cobra.Command {
 			patch.Retry = &retry
 		}
 		if patch == (api.PointPatch{}) {
-			return usageErrorf(cmd, "give --partitions, --single-active, --expected-wait, --max-attempts or --park-in, a flag of the backoff, or a filter")
+			return usageErrorf(cmd, "give --partitions, --single-active, --expected-wait, --max-attempts, --park-in or --hold-keys, a flag of the backoff, or a filter")
 		}
 		point, err := c.broker.AlterPoint(c.ctx(), c.args[0], c.args[1], patch)
 		if r := point.Retry; err == nil && r != nil {
@@ -83,6 +86,9 @@ func pointFailCommand(c *cli) *cobra.Command {
 			return err
 		}
 		result, err := c.broker.FailPoint(c.ctx(), c.args[0], c.args[1], offset, *reason)
+		if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Subcode == domain.SubcodeParked {
+			result, err = api.PointOutcome{Outcome: "parked"}, nil // this command has no messages to discard
+		}
 		if err != nil {
 			return err
 		}
