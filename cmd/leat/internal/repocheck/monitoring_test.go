@@ -69,6 +69,9 @@ func metricsOf(t *testing.T) map[string]*metric {
 	broker.Leat("point", "alter", "s", "p", "--expected-wait", "1h")
 	broker.Leat("channel", "alter", "x", "--expected-alerts", "LeatUnroutable")
 	broker.Sendf("PUT /v1/log/archives/a", `{"location":"/backup","from":1,"to":1}`)
+	file := filepath.Join(t.TempDir(), "leat.yml")
+	clitest.WriteFile(t, file, "channels: {configured: {}}") // only an applied file can drift
+	broker.Leat("config", "apply", file)
 	text := string(broker.Get("/metrics"))
 	found := map[string]*metric{}
 	for _, about := range regexp.MustCompile(`(?m)^# HELP (\w+) (.*)\n# TYPE \w+ (\w+)\n((?:[^#].*\n)+)`).FindAllStringSubmatch(text, -1) {
