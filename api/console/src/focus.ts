@@ -4,12 +4,16 @@
 /** Keeps the focus on the nearest ancestor of a control that is gone or disabled, and returns it if the control comes back. */
 export function keepFocus(root: HTMLElement): void {
   let trail: HTMLElement[] = [] // the control that had the focus last, and its ancestors
+  let opener: HTMLElement[] = [] // the same for the page behind a dialog
   let standIn: HTMLElement | undefined
 
   root.addEventListener('focusin', (event) => {
     if (event.target !== standIn) {
       standIn = undefined
-      trail = event.composedPath().filter((node): node is HTMLElement => node instanceof HTMLElement && root.contains(node))
+      const path = event.composedPath().filter((node): node is HTMLElement => node instanceof HTMLElement && root.contains(node))
+      const inDialog = path.filter((node) => node.closest('dialog'))
+      opener = inDialog.length > 0 ? opener : path
+      trail = [...inDialog, ...opener]
     }
   })
   addEventListener('pointerdown', (event) => {
