@@ -1,6 +1,7 @@
 """Compares the CPU time of this client with that of a release: `"$(.ci/python)" api/client/python/tests/benchmark.py`
 
 It needs bin/leat. An argument names another release than the last one. The two clients take turns on one broker.
+At the end, it prints how the prefetch affects this client's throughput.
 """
 
 from __future__ import annotations
@@ -41,17 +42,28 @@ def publish(threads, each):
         worker.join()
     return (time.process_time() - began) / (threads * each)
 
-def consume(count):
-    def handle(_):
-        times.append(time.process_time())
-        if len(times) == count:
+def read(method, kind, count, clock=time.process_time, **options):
+    def handle(given):
+        nonlocal left, began
+        began = began or clock()
+        left -= len(given) if isinstance(given, list) else 1
+        if left <= 0:
+            times.append(clock() - began)
             raise leat.Stop
 
-    times = []
-    client.declare(queue)
-    client.transact({"publish": [{"channel": queue, "messages": [{"payload": n} for n in range(count)]}]})
-    client.consume(queue, handle)
-    return (times[-1] - times[0]) / (count - 1)
+    left, began, times = count, 0, []
+    client.declare(queue, kind=kind)
+    for first in range(0, count, 500):
+        messages = [{"routingKey": str(n), "payload": {"note": "x" * 240}} for n in range(first, first + 500)]
+        client.transact({"publish": [{"channel": queue, "messages": messages}]})
+    method(queue, handle, **options)
+    return times[0] / count
+
+def consume(count, **options):
+    return read(client.consume, "queue", count, **options)
+
+def subscribe(method=client.subscribe, **options):
+    return read(method, "stream", 5000, point="p", start="earliest", **options)
 """
 ROWS = {
     "import": "imported",
@@ -59,7 +71,12 @@ ROWS = {
     "publish": "publish(1, 200)",
     "publish, 16 threads": "publish(16, 50)",
     "consume": "consume(500)",
+    "subscribe": "subscribe()",
+    "with report_failures": "subscribe(report_failures=True)",
+    "with concurrency=4": "subscribe(concurrency=4)",
+    "subscribe_batches": "subscribe(client.subscribe_batches)",
 }
+PREFETCHES = 20, 200
 
 
 def main(release: str = "") -> None:
@@ -79,6 +96,10 @@ def main(release: str = "") -> None:
                 turns = [[measure(folder, expression, broker.url) for folder in (old, new)] for _ in range(TURNS)]
                 before, now = (1e6 * statistics.median(times) for times in zip(*turns, strict=True))
                 print(f"{row:24}{before:10.0f}{now:10.0f}{now / before:8.2f}", flush=True)
+            drains = [f"consume(2000, clock=time.monotonic, prefetch={prefetch})" for prefetch in PREFETCHES]
+            turns = [[measure(new, drain, broker.url) for drain in drains] for _ in range(TURNS)]
+            for prefetch, times in zip(PREFETCHES, zip(*turns, strict=True), strict=True):
+                print(f"consume with a prefetch of {prefetch}: {1 / statistics.median(times):.0f} messages/s")
         finally:
             broker.close()
 

@@ -211,6 +211,28 @@ def test_a_reset_discards_the_rest_of_a_run(backlog: Backlog, options: dict[str,
     assert (backlog.read(reset, **options), backlog.point()["next"]) == (BEGUN + ALL[5:], COUNT)
 
 
+def test_a_failure_right_after_a_reset_is_retried(backlog: Backlog, name: str) -> None:
+    """A run from before the reset would take it for the failure of a message that no longer counts."""
+    seen: list[int] = []
+
+    def handle(message: leat.Message) -> None:
+        seen.append(message.offset)
+        if seen == [0]:
+            backlog.point("POST", {"from": str(COUNT - 1)}, "/reset")
+            eventually(lambda: len(backlog.subscription().waiting()) == 1)
+        elif len(seen) == 2:
+            backlog.fill(1)
+            raise ValueError("only once")
+        else:
+            raise leat.Stop
+
+    backlog.fill()
+    backlog.point("PUT", {})
+    backlog.point("PATCH", {"retry": QUICK})
+    backlog.client.subscribe(name, handle, point="p", report_failures=True)
+    assert seen == [0, COUNT - 1, COUNT - 1]
+
+
 @every_way
 def test_a_reconnect_repeats_nothing_of_a_run(backlog: Backlog, broker: Broker, options: dict[str, Any]) -> None:
     def cut(_: leat.Message) -> None:
@@ -285,6 +307,30 @@ def test_no_message_waits_behind_a_slow_handler_of_another_key(backlog: Backlog,
     backlog.fill(keys=COUNT)
     backlog.client.subscribe(name, handle, point="p", concurrency=2)
     assert (sorted(seen), backlog.point()["next"]) == (ALL, COUNT)
+
+
+def test_a_stop_ends_the_runs_of_other_threads_at_once(backlog: Backlog, name: str) -> None:
+    seen, all_three = list[int](), threading.Barrier(3, timeout=60)
+
+    def block_loop() -> None:
+        all_three.wait()
+        time.sleep(0.2)
+
+    def handle(message: leat.Message) -> None:
+        seen.append(message.offset)
+        subscription = backlog.subscription()
+        if message.offset == 0:
+            eventually(lambda: len(seen) == 2)
+            subscription.loop.call_soon_threadsafe(block_loop)
+            all_three.wait()
+            raise leat.Stop
+        if message.offset == 1:
+            all_three.wait()
+            eventually(lambda: subscription.threads.unfinished == 1)
+
+    backlog.fill(keys=COUNT)
+    backlog.client.subscribe(name, handle, point="p", concurrency=2)
+    assert (sorted(seen), backlog.point()["next"]) == ([0, 1], 2)
 
 
 @pytest.mark.parametrize("keys", [3, 1000])
