@@ -121,6 +121,7 @@ test('a new problem comes before old ones, which can be marked as expected', asy
   await expect(dialog).toContainText('LeatNoConsumers and LeatMessagesWait will no longer fire')
   await expect(dialog).not.toContainText('configuration file')
   await dialog.getByRole('button', mark).click()
+  await dialog.getByRole('button', { name: 'Close' }).click()
   await expect(rows('Expected')).toHaveText([/^errors7No consumer for 3 h/])
 
   await troubled.filter({ hasText: 'nightly' }).getByRole('button', mark).click()
@@ -129,6 +130,7 @@ test('a new problem comes before old ones, which can be marked as expected', asy
   await expect(dialog.locator('pre')).toHaveText('expectedWait: 25h')
   await expectAccessible(page)
   await dialog.getByRole('button', mark).click()
+  await dialog.getByRole('button', { name: 'Close' }).click()
   await expect(rows('Expected')).toHaveCount(2)
 
   for (const name of [...errors, 'payments']) {
@@ -157,10 +159,12 @@ test('marking a reader as expected excuses no other, and a pause says how long i
   await troubled.filter({ hasText: 'mail' }).getByRole('button', mark).click()
   await expect(dialog).toContainText('The setting does not end with the pause')
   await dialog.getByRole('button', mark).click()
+  await dialog.getByRole('button', { name: 'Close' }).click()
   await troubled.filter({ hasText: 'nightly' }).getByRole('button', mark).click()
   await dialog.getByLabel('Messages may wait for').fill('25h')
   await expect(dialog).toContainText('expectedWait: 25h')
   await dialog.getByRole('button', mark).click()
+  await dialog.getByRole('button', { name: 'Close' }).click()
   await expect(page.getByText('All is well.')).toBeVisible()
 
   await broker.api('PUT', '/v1/streams/ledger/points/balances', { from: 'earliest' })

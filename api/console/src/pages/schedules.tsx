@@ -152,14 +152,18 @@ function warningOf({ routedTo, deadLettered, deadLetteredIn }: Schemas['Publishe
 
 function RunNow({ of }: { of: Schedule }) {
   const may = useRights()
-  const { schedule, channel, next, lastRun, paused } = of
+  const { schedule, lastRun } = of
   return (
     <Command
-      allowed={may('publish', channel)}
+      allowed={may('publish', of.channel)}
       label="Run now"
       title={`Run ${schedule} now`}
-      load={(signal) => call('get', '/v1/channels/{name}', { path: { name: channel } }, { signal })}
-      run={async ({ current: { kind } }) => {
+      load={async (signal) => {
+        const current = await call('get', '/v1/schedules/{schedule}', { path: { schedule } }, { signal })
+        const { kind } = await call('get', '/v1/channels/{name}', { path: { name: current.channel } }, { signal })
+        return { ...current, kind }
+      }}
+      run={async ({ current: { channel, kind } }) => {
         const published = await call('post', '/v1/schedules/{schedule}/run', { path: { schedule } })
         const result = (
           <>
@@ -169,19 +173,25 @@ function RunNow({ of }: { of: Schedule }) {
         return withWarning(result, warningOf(published, kind))
       }}
     >
-      <p>
-        This publishes the schedule's message to {channel} once.
-        {paused ? ' The schedule stays paused.' : next[0] && ` The next run stays at ${moment(next[0])}.`}
-      </p>
-      {lastRun && ['waiting', 'running', 'retrying'].includes(lastRun.outcome) && (
-        <Note kind="warn">The last run has not finished. This one comes in addition to it.</Note>
+      {({ current }) => (
+        <>
+          <p>
+            This publishes the schedule's message to {current.channel} once.
+            {current.paused
+              ? ' The schedule stays paused.'
+              : current.next[0] && ` The next run stays at ${moment(current.next[0])}.`}
+          </p>
+          {lastRun && ['waiting', 'running', 'retrying'].includes(lastRun.outcome) && (
+            <Note kind="warn">The last run has not finished. This one comes in addition to it.</Note>
+          )}
+          {lastRun?.outcome === 'unroutable' && (
+            <Note kind="warn">
+              The last run was unroutable. Check the links of <ChannelLink name={lastRun.channel} /> first.
+            </Note>
+          )}
+          <Content of={current} />
+        </>
       )}
-      {lastRun?.outcome === 'unroutable' && (
-        <Note kind="warn">
-          The last run was unroutable. Check the links of <ChannelLink name={lastRun.channel} /> first.
-        </Note>
-      )}
-      <Content of={of} />
     </Command>
   )
 }
