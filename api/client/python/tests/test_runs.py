@@ -178,6 +178,28 @@ def test_the_failure_policy_applies_to_the_message_that_failed(backlog: Backlog,
     assert [delivery["payload"] for delivery in parked] == ([MIDDLE] if attempts == 1 else [])
 
 
+@pytest.mark.parametrize("partitions", [1, 2])
+def test_the_rest_of_a_run_does_not_overtake_a_held_key(backlog: Backlog, name: str, partitions: int) -> None:
+    seen, held = list[int](), ALL[MIDDLE::4]
+
+    def handle(message: leat.Message) -> None:
+        seen.append(message.offset)
+        if message.offset == MIDDLE:
+            raise ValueError("poison")
+
+    backlog.fill(keys=4)
+    backlog.client.declare(name + ".parked", mode="fifo")
+    backlog.point("PUT", {"partitions": partitions})
+    backlog.point("PATCH", {"maxAttempts": 1, "parkIn": name + ".parked"})
+    with ThreadPoolExecutor(1) as reading, leat.Client(backlog.url) as client:
+        reading.submit(client.subscribe, name, handle, point="p", report_failures=True)
+        eventually(lambda: backlog.point()["lag"] == 0)
+    assert seen.count(MIDDLE) == 1 and set(seen) == set(ALL) - set(held[1:])
+    assert partitions > 1 or seen == sorted(set(seen))  # as after a skip, other partitions may repeat uncommitted work
+    parked = backlog.client.call("POST", "/v1/queues/{name}/poll", {"max": 10}, name=name + ".parked")["deliveries"]
+    assert [delivery["payload"] for delivery in parked] == held
+
+
 @every_way
 def test_a_pause_ends_a_run_and_an_erasure_reaches_its_rest(backlog: Backlog, options: dict[str, Any]) -> None:
     def pause(message: leat.Message) -> None:
