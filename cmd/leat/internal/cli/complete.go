@@ -59,6 +59,9 @@ func enumFlagChoices() map[string][]string {
 	for _, verb := range words("count list recover return purge") {
 		values["dead-letters "+verb+" --reason"] = eventstore.DeathReasons()
 	}
+	for _, verb := range words("run status skip") {
+		values["outbox "+verb+" --from"] = words("postgres:// file:/")
+	}
 	for _, field := range spec.PolicyFields() {
 		if len(field.Enum) > 0 {
 			values[field.Flag] = field.Enum

@@ -4,6 +4,7 @@ import (
 	"reflect"
 
 	"leat/api"
+	"leat/cmd/leat/internal/outbox"
 	"leat/eventstore/archive"
 	"leat/eventstore/evidence"
 )
@@ -28,7 +29,7 @@ var resultTypesByCommand = func() map[string][]resultType {
 	}
 	add(nil, "serve", "openapi", "channel delete", "link delete", "point delete", "relay delete", "mirror stop", "schedule delete",
 		"user delete", "token revoke", "config schema", "log checkpoint", "log key",
-		"signing-key create", "signing-key show", "signing-key rotate", "signing-key retire", "sandbox")
+		"signing-key create", "signing-key show", "signing-key rotate", "signing-key retire", "sandbox", "outbox sql", "outbox run")
 
 	add(listResult[api.PublishResult]("messages"), "publish")
 	add(listResult[api.PollResult]("deliveries"), "poll")
@@ -51,6 +52,8 @@ var resultTypesByCommand = func() map[string][]resultType {
 	add(objectResult[api.PointOutcome](), "point fail")
 	add(objectResult[api.Relay](), "relay declare", "relay show", "relay skip")
 	add(listResult[api.RelayList]("relays"), "relay list")
+	add(objectResult[outbox.Status](), "outbox status")
+	add(objectResult[outbox.Skipped](), "outbox skip")
 	add(objectResult[api.Mirror](), "mirror declare", "mirror show", "mirror skip")
 	add(listResult[api.MirrorList]("mirrors"), "mirror list")
 	add(objectResult[api.Schedule](), "schedule declare", "schedule show", "schedule pause", "schedule resume")

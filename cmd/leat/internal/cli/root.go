@@ -109,7 +109,7 @@ func addCommands(c *cli, root *cobra.Command) {
 	}
 	group("Start", serveCommand(c), sandboxCommand(c), contextCommand(c), statusCommand(c))
 	group("Declare channels and routes", channelCommand(c), linkCommand(c), scheduleCommand(c), configCommand(c))
-	group("Publish", publishCommand(c), transactCommand(c), republishCommand(c))
+	group("Publish", publishCommand(c), transactCommand(c), outboxCommand(c), republishCommand(c))
 	group("Consume queues", consumeCommand(c), pollCommand(c), ackCommand(c), nackCommand(c), extendCommand(c), releaseCommand(c), disconnectCommand(c))
 	group("Read streams", tailCommand(c), pointCommand(c), streamKeyCommand(c))
 	group("Inspect", peekCommand(c), findCommand(c), messageCommand(c), traceCommand(c), logCommand(c), statsCommand(c), consumersCommand(c), failuresCommand(c))

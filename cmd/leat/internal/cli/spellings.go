@@ -116,6 +116,8 @@ func translateText(flag *pflag.Flag, text string) (string, error) {
 		return strings.Join(literal.List(text), ","), nil
 	case flag.Name == "paused":
 		return literal.Reason(text), nil
+	case slices.Contains(flag.Annotations[envVarAnnotation], outboxVariable): // a --from that is a URL
+		return text, nil
 	case flag.Name == "from" && strings.Count(text, "-")+strings.Count(text, "/") >= 2: // convert a time here, because the broker does not know the local zone
 		at, err := literal.Time(text, time.Local)
 		return at.Format(time.RFC3339Nano), err

@@ -46,6 +46,7 @@ func TestDependenciesOfRoles(t *testing.T) {
 		switch {
 		case within(file, "api/server"), within(file, "api/pubsub"): // exempt: api/server assembles a broker, and api/pubsub is an SQL client
 		case within(file, "api/client/inbox"), within(file, "api/client/pgtx"), within(file, "api/client/projection"), within(file, "api/client/internal/driver"), within(file, "api/internal/apptx"): // exempt: these client packages use the application's own database
+		case within(file, outboxPackage): // exempt: so does the forwarder of an outbox
 		case within(file, "api"), within(file, "cmd"):
 			assert.Empty(t, usesDatabase.FindString(text), "%s must leave the database to commands and queries", file)
 		case within(file, "queries"):

@@ -2,6 +2,7 @@ package repocheck
 
 import (
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -11,6 +12,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 )
+
+// outboxPackage has the SQL for an application's own database, where the schema leat is not the broker's.
+const outboxPackage = "cmd/leat/internal/outbox"
 
 // queueTables hold the state of queues. Only SQL in projections changes them.
 var queueTables = []string{"queue_runs", "lanes", "circuits", "unplaced", "views_alive", "checkpoints", "checkpoint_runs", "snapshots", "snapshot_chunks", "queue_sizes", "queue_floors"}
@@ -62,6 +66,7 @@ var (
 func TestDependenciesInSQL(t *testing.T) {
 	t.Parallel()
 	texts := readSources(t)
+	maps.DeleteFunc(texts, func(file, _ string) bool { return within(file, outboxPackage) })
 	owners := map[string]string{}
 	for file, text := range texts {
 		for _, m := range createdFunction.FindAllStringSubmatch(text, -1) {
