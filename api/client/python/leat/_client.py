@@ -245,6 +245,8 @@ class AsyncClient(EventStore, DeadLetters):
         The options are those of publish without timeout, and there is no dedup_id by default. If the message is
         refused, the driver raises its own error, with one of Leat's SQLSTATEs, and the transaction is aborted.
 
+        The transaction may also be in a database with an outbox (leat outbox sql). The id is then 0.
+
         :param tx: a connection to the broker's database, with the role leat_publisher: one of psycopg 2 or 3 (or its
             cursor), asyncpg or Django, a session or connection of SQLAlchemy, or an Adapter. Only AsyncClient takes an
             asynchronous one.
