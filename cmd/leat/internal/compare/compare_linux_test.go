@@ -102,6 +102,7 @@ var stages = []stage{
 	{"^load-closed", 25},
 	{"^stream", 30},
 	{"^read-", 75},
+	{"^outbox", 45},
 	{"^history", 65}, // the last three have no row on the page, so a short budget costs them first
 	{"^archiving", 190},
 	{"^idle", 150}, // needs 80, but three further rounds of archiving can overrun their share by 70
@@ -352,6 +353,8 @@ func (a *arena) measureLoad(w workload, name string, length time.Duration) (got 
 	config := w.Config
 	if config.Rate > 0 || scenarioNamed(w.name).commit > 0 || w.name == manyQueues {
 		length *= 2 // run slow loads longer, to get enough samples
+	} else if w.name == "outbox" {
+		length *= 4 // its batches are large, and the turn includes the forwarder's start
 	}
 	config.PayloadSize, config.Duration, config.MessageCount = 256, length, int(math.Ceil(float64(config.MessageCount)*length.Seconds()))
 	l := bench.NewRun(config, nil)

@@ -32,7 +32,7 @@ type scenario struct {
 	rows []comparison
 }
 
-var scenarios = slices.Concat(distantScenarios, entityScenarios)
+var scenarios = slices.Concat(distantScenarios, entityScenarios, outboxScenarios)
 
 // scenarioNamed returns the zero scenario for a workload that is none.
 func scenarioNamed(name string) scenario {
