@@ -51,6 +51,8 @@ async def until_given_up(
             result = await client.report_failure(stream, point, message, f"{type(found).__name__}: {reason(found)}")
         except Exception as error:
             code = error.code if isinstance(error, Error) else ""
+            if isinstance(error, Error) and error.problem and error.problem.get("subcode") == "parked":
+                log.warning("%s was parked, and its key is held", subject)
             if code == "point_moved" or (code == "point_taken" and "lease" in message.fields):
                 break
             if not is_transient(error):

@@ -412,6 +412,9 @@ class EventStore(Transport):
         already, as after a report whose response was lost. Raises point_moved if the point was reset since the
         delivery, and point_taken if another member has the partition.
 
+        If the point parks the message and holds its key, it raises point_moved too, with the subcode parked. Then
+        handle no further message of the same generation: those that are not held come again.
+
         If the response is lost, it repeats the report for up to a minute, and the attempt counts once.
         """
         report = {"reason": reason, "reportId": 1 + random.SystemRandom().getrandbits(31)}

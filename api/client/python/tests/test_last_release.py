@@ -16,7 +16,7 @@ import pytest
 from conftest import LEAT, Broker
 from test_contract import CLIENTS, DRIVERS, QUICK, Stage, eventually, together
 from test_inbox_keys import drain, fan_out, queue, reject
-from test_projections import ReadModel
+from test_projections import ReadModel, nothing_in_the_buffer_overtakes_a_parked_message
 
 RELEASED = LEAT.with_name("clients") / "released"
 PYTHON = RELEASED / "source/api/client/python"
@@ -122,6 +122,10 @@ def test_released_clients(
     for client, command in RELEASED_DRIVERS.items():
         monkeypatch.setitem(DRIVERS, client, command)
     together(scenario, [Stage(client, broker, name, tmp_path) for client in CLIENTS])
+
+
+def test_released_clients_keep_held_keys(broker: Broker, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    test_released_clients(nothing_in_the_buffer_overtakes_a_parked_message, broker, name, tmp_path, monkeypatch)
 
 
 @each_scenario

@@ -72,6 +72,19 @@ def a_failing_message_is_isolated(s: Stage, batches: bool = False) -> None:
     assert model.sql("select id from {0}.applied order by n") == [first, last, before]
 
 
+def nothing_in_the_buffer_overtakes_a_parked_message(s: Stage) -> None:
+    model = ReadModel(s, maxAttempts=1)
+    s.api.declare(s.channel + ".held", mode="fifo")
+    s.call("PATCH", "streams/{name}/points/p", {"parkIn": s.channel + ".held"})
+    first, *held = s.publish("", "throw", "", key="a")
+    others = s.publish("", key="b")
+    held += s.publish("", key="a")
+    others += s.publish("", key="b")
+    model.run()
+    assert model.applied() == [first, *others] and s.point()["heldKeys"] == 1
+    assert [m["originMessageId"] for m in s.call("GET", "queues/{name}.held/messages")["messages"]] == held
+
+
 def a_batch_handler_gets_a_failing_message_alone(s: Stage) -> None:
     a_failing_message_is_isolated(s, batches=True)
 
@@ -221,6 +234,7 @@ SCENARIOS = [
     a_pause_ends_the_transaction_after_its_running_handler,
     nothing_overtakes_a_failure_that_a_reset_has_voided,
     a_failing_message_is_isolated,
+    nothing_in_the_buffer_overtakes_a_parked_message,
     a_batch_handler_gets_a_failing_message_alone,
     a_batch_handler_gets_only_new_messages,
     a_redelivered_message_is_applied_once,

@@ -151,6 +151,9 @@ export class FailurePolicy<T> {
       }
       return result
     } catch (error) {
+      if (error instanceof LeatError && error.problem?.subcode === 'parked') {
+        this.client.warn(`${subject} was parked, and its key is held`)
+      }
       if (error instanceof LeatError && (error.code === 'point_moved' || (error.code === 'point_taken' && message.lease))) {
         return undefined
       }

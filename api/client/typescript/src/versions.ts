@@ -400,6 +400,9 @@ export class EventStore extends Transport {
    * point decides the outcome. It is also parked if the point has passed the message already, as after a report whose response
    * was lost. Throws point_moved if the point was reset since the delivery, and point_taken if another member has the partition.
    *
+   * If the point parks the message and holds its key, it throws point_moved too, with the subcode parked. Then handle no further
+   * message of the same generation: those that are not held come again.
+   *
    * If the response is lost, it repeats the report for up to a minute or until the signal aborts, and the attempt counts once.
    */
   async reportFailure(
