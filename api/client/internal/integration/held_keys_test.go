@@ -125,3 +125,43 @@ func TestHeldKeysOverrideCommitEvery(t *testing.T) {
 	}))
 	require.Equal(t, []string{"poison", "b", "last"}, handled)
 }
+
+// BenchmarkHeldKeys reads b.N messages with a point, of which none, every tenth or all have a held key. It reports the cost of a
+// message.
+func BenchmarkHeldKeys(b *testing.B) {
+	for _, c := range []struct {
+		name  string
+		holds bool
+		every int
+	}{{"off", false, 0}, {"none", true, 0}, {"tenth", true, 10}, {"all", true, 1}} {
+		b.Run(c.name, func(b *testing.B) {
+			pool, url := dbtest.BorrowURL(b)
+			leat := connect(b, servertest.Start(b, server.Config{DatabaseURL: url}).URL)
+			ctx := b.Context()
+			must := func(_ any, err error) { require.NoError(b, err) }
+			must(leat.DeclareChannel(ctx, "s", api.ChannelSpec{Kind: "stream"}))
+			must(leat.DeclareChannel(ctx, "parked", api.ChannelSpec{Mode: "fifo"}))
+			must(leat.DeclarePoint(ctx, "s", "p", api.PointSpec{}))
+			must(leat.AlterPoint(ctx, "s", "p", api.PointPatch{ParkIn: new("parked"), HoldKeys: &c.holds}))
+			if c.every > 0 {
+				must(leat.PublishValue(ctx, "parked", "held", 0))
+			}
+			must(pool.Exec(ctx, `select leat.publish_batch('s', array_agg('1'::text), array_agg(case when n % nullif($2, 0) = 0 then 'held' else 'free' end))
+				from generate_series(1, $1) n group by n / 1000`, b.N, c.every))
+			must(leat.PublishValue(ctx, "s", "last", 0))
+			var start string
+			require.NoError(b, pool.QueryRow(ctx, "select pg_current_wal_insert_lsn()::text").Scan(&start))
+			b.ResetTimer()
+			require.NoError(b, leat.SubscribeBatches(ctx, "s", client.SubscribeConfig{Point: "p"}, func(_ context.Context, batch []client.Message) error {
+				if batch[len(batch)-1].RoutingKey == "last" {
+					return client.ErrStop
+				}
+				return nil
+			}))
+			b.StopTimer()
+			var wal float64
+			require.NoError(b, pool.QueryRow(ctx, "select pg_current_wal_insert_lsn() - $1::text::pg_lsn", start).Scan(&wal))
+			b.ReportMetric(wal/float64(b.N), "WAL-B/op")
+		})
+	}
+}
