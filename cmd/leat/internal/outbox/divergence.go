@@ -38,9 +38,12 @@ func (f *forwarder) explain(ctx context.Context, p *progress, head mark) (*Diver
 		pending += int64(len(part.IDs))
 	}
 	repeats := func(most int64) string {
-		return fmt.Sprintf("the waiting rows are sent (%d), of which up to %d may be repeats", waiting, min(most, waiting))
+		if min(most, waiting) == 0 {
+			return fmt.Sprintf("the waiting rows (%d) are sent, and none is a repeat", waiting)
+		}
+		return fmt.Sprintf("the waiting rows (%d) are sent, of which up to %d may be repeats", waiting, min(most, waiting))
 	}
-	const stopsOthers = ", and the forwarders of any other database with this name stop"
+	const stopsOthers = ". The forwarders of any other database with this name then stop"
 	stream, ahead := f.ledger.stream, head.Forwarded-p.last.Forwarded
 	switch {
 	case p.hasOtherName(f.Name):
@@ -52,13 +55,13 @@ func (f *forwarder) explain(ctx context.Context, p *progress, head mark) (*Diver
 		return &DivergedError{
 			fmt.Sprintf("the stream %s is at version %d instead of %d, and retention or an erasure has removed the message that would say why",
 				stream, head.version, p.last.version),
-			repeats(pending) + ", or more if a database was cloned or restored",
+			repeats(pending) + ". That holds only if no database was cloned or restored",
 		}, nil
 	case head.version < p.last.version && ahead <= 0:
 		return &DivergedError{
 			fmt.Sprintf("the stream %s lacks batches that this outbox has forwarded: the broker's database was restored, this is another broker, "+
 				"or the stream was deleted", stream),
-			fmt.Sprintf("the waiting rows are sent (%d). The messages of those batches (%d) are no longer in the outbox, and stay lost if the broker "+
+			fmt.Sprintf("the waiting rows (%d) are sent. The messages of those batches (%d) are no longer in the outbox, and stay lost if the broker "+
 				"lacks them too", waiting, -ahead),
 		}, nil
 	case head.version > p.last.version && ahead >= 0:
@@ -71,7 +74,7 @@ func (f *forwarder) explain(ctx context.Context, p *progress, head mark) (*Diver
 		return &DivergedError{
 			fmt.Sprintf("the stream %s has other batches than this outbox has forwarded: both databases are clones or were restored, "+
 				"or this is another broker", stream),
-			repeats(waiting) + ", and messages that were forwarded before may stay lost",
+			repeats(waiting) + ". Messages that were forwarded before may stay lost",
 		}, nil
 	}
 }

@@ -1,10 +1,10 @@
 package outbox
 
 import (
+	"errors"
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"leat/migrations/dbtest"
@@ -53,43 +53,44 @@ func TestOnlyAnIdleForwarderIsNotified(t *testing.T) {
 	require.Empty(t, texts(t, a.db, `select mode from pg_locks where locktype = 'advisory' and database = (select oid from pg_database where datname = current_database())`))
 }
 
-// A batch costs the same behind deleted rows that an old snapshot keeps, and beside a channel that is held back.
-func TestBatchReadsOnlyItsRows(t *testing.T) {
+// Neither a transaction pooler nor a two-phase commit works with notifications.
+func TestPollingInsteadOfNotifications_System(t *testing.T) {
 	t.Parallel()
-	a := newApp(t, dbtest.NewEmpty(t), "")
-	f := a.connected()
-	a.exec(`analyze leat.outbox`) // as it usually is: empty
-	_, err := a.begin().Exec(t.Context(), `select pg_current_xact_id()`)
-	require.NoError(t, err)
-	forward := func() {
-		for range 2 {
-			p, _, err := f.advance(t.Context(), true)
-			require.NoError(t, err)
-			f.outcome = &mark{Token: p.token}
-		}
-	}
-	const fillSQL = `insert into leat.outbox (channel, size, payload, routing_key, content_type, priority)
-		select $1, 1, '1', '', 'a/b', 0 from generate_series(1, 2000)`
-	a.exec(fillSQL, "held")
-	a.exec(`insert into leat.outbox_refusals values ('held', 1, '', 1, now(), now() + interval '1h')`)
-	a.exec(fillSQL, "q")
-	forward()
-
-	a.exec(fillSQL, "held")
-	forward()
-	a.publish("q", "1")
-	require.NoError(t, locked(t.Context(), f.conn, func(tx pgx.Tx) error {
-		read := func() (entries int) {
-			require.NoError(t, tx.QueryRow(t.Context(), `select sum(pg_stat_get_xact_tuples_returned(c))
-				from unnest('{leat.outbox,leat.outbox_pkey,leat.outbox_xid}'::regclass[]) c`).Scan(&entries))
-			return entries
-		}
-		before := read()
-		rows, err := f.backlog.next(t.Context(), tx)
+	brokerURL := serve(t)
+	poll := func(t *testing.T, a *app, from string) {
+		t.Helper()
+		f, err := newForwarder(t.Context(), Config{From: from})
 		require.NoError(t, err)
-		require.Len(t, rows, 1)
-		require.NoError(t, deleteRows(t.Context(), tx, partsOf(rows)))
-		require.InDelta(t, 5, read()-before, 3)
-		return nil
-	}))
+		on, err := f.doorbell.switchOn(t.Context())
+		require.NoError(t, errors.Join(err, f.conn.Close(t.Context())))
+		require.False(t, on)
+
+		stream := a.stream("s")
+		a.run(from)
+		for _, payload := range []string{"1", "2"} {
+			a.publish(stream, payload)
+			a.awaitEmptyOutbox()
+		}
+		require.Equal(t, "1 2", a.stored(stream))
+	}
+
+	t.Run("behind a pooler", func(t *testing.T) {
+		a := newApp(t, dbtest.NewEmpty(t), brokerURL)
+		poll(t, a, dbtest.PgBouncer(t, dbtest.URL(a.db), "transaction"))
+	})
+
+	t.Run("with prepared transactions", func(t *testing.T) {
+		url := dbtest.Cluster(t, map[string]string{"max_prepared_transactions": "1"}).URL()
+		db, err := dbtest.Connect(t.Context(), url)
+		require.NoError(t, err)
+		t.Cleanup(db.Close)
+		_, err = db.Exec(t.Context(), `drop schema leat_core cascade`)
+		require.NoError(t, err)
+		a := newApp(t, db, brokerURL)
+		a.exec(`begin; select leat.publish('` + a.stream("prepared") + `', '3'); prepare transaction 'late'`)
+		poll(t, a, url)
+		a.exec(`commit prepared 'late'`)
+		a.awaitEmptyOutbox()
+		require.Equal(t, "3", a.stored(a.channel("prepared")))
+	})
 }

@@ -59,7 +59,7 @@ func TestForwarding(t *testing.T) {
 		for i, want := range []string{`{"a": 1,  "a": 2}`, "", "null"} {
 			require.Equal(t, want, string(ready[i].Bytes()))
 		}
-		require.Equal(t, api.ContentJSON, ready[2].ContentType)
+		require.Equal(t, "application/json", ready[2].ContentType)
 		page, err := a.broker.Messages(t.Context(), queue, client.MessagesFilter{})
 		require.NoError(t, err)
 		require.Len(t, page.Messages, 1, "the dedup ID holds")
@@ -166,7 +166,7 @@ func TestForwarding(t *testing.T) {
 	run("several running forwarders keep the order", func(t *testing.T, a *app) {
 		streams := []string{a.stream("a"), a.stream("b")}
 		for range 2 {
-			a.run(Config{From: dbtest.URL(a.db), Broker: a.broker})
+			a.run(dbtest.URL(a.db))
 		}
 		var want []string
 		for i := range 40 {
@@ -182,7 +182,7 @@ func TestForwarding(t *testing.T) {
 			})
 		}
 		writers.Wait()
-		a.await(isEmpty)
+		a.awaitEmptyOutbox()
 		for _, stream := range streams {
 			require.Equal(t, strings.Join(want, " "), a.stored(stream))
 		}
@@ -337,7 +337,7 @@ func TestDivergence(t *testing.T) {
 		original.Takeover = true // it applies only to the start
 		original.drain()
 		clone.publish(stream, "2")
-		takeOver(t, clone, `is a clone or was restored.* sent \(2\), of which up to 1 may be repeats`)
+		takeOver(t, clone, `is a clone or was restored.* rows \(2\) are sent, of which up to 1 may be repeats`)
 		require.Equal(t, "1 1 2", a.stored(stream))
 
 		a.publish(stream, "3")

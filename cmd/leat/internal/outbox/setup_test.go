@@ -277,31 +277,22 @@ func (s *stepper) drain() {
 	require.NoError(s.t, s.drainOrFail())
 }
 
-// run starts Run. stop ends it, and so does the end of the test.
-func (a *app) run(config Config) (stop func()) {
-	ctx, cancel := context.WithCancel(a.t.Context())
-	config.Name, config.Logger = a.name, slog.New(slog.DiscardHandler)
+// run runs a forwarder until the test ends.
+func (a *app) run(from string) {
+	config := Config{Name: a.name, From: from, Broker: a.broker, Logger: slog.New(slog.DiscardHandler)}
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		if err := Run(ctx, config); !errors.Is(err, context.Canceled) {
+		if err := Run(a.t.Context(), config); !errors.Is(err, context.Canceled) {
 			assert.NoError(a.t, err)
 		}
 	}()
-	stop = func() {
-		cancel()
-		<-ended
-	}
-	a.t.Cleanup(stop)
-	return stop
+	a.t.Cleanup(func() { <-ended })
 }
 
-// await waits until a condition holds in the application's database.
-func (a *app) await(condition string) {
+func (a *app) awaitEmptyOutbox() {
 	a.t.Helper()
-	require.Eventually(a.t, func() (holds bool) {
-		return a.db.QueryRow(a.t.Context(), "select "+condition).Scan(&holds) == nil && holds
-	}, timeout, 5*time.Millisecond, condition)
+	require.Eventually(a.t, func() (empty bool) {
+		return a.db.QueryRow(a.t.Context(), `select not exists (select from leat.outbox)`).Scan(&empty) == nil && empty
+	}, timeout, 5*time.Millisecond)
 }
-
-const isEmpty = `not exists (select from leat.outbox)`
