@@ -169,7 +169,7 @@ func (t *torture) check() {
 		torture: t, messages: map[int64]*logged{}, lanes: map[string][]int64{}, fates: map[string]fate{}, recorded: map[string]bool{},
 		heads: map[string]int64{},
 	}
-	checkedElsewhere := []string{scratchPrefix, "aged-", pairPrefix, repairPrefix, overloadPrefix}
+	checkedElsewhere := []string{scratchPrefix, "aged-", pairPrefix, repairPrefix, heldPrefix, overloadPrefix}
 	for event, err := range c.StreamEvents(context.WithoutCancel(t.Context()), client.EventsFilter{}) {
 		require.NoError(t, err)
 		if !slices.ContainsFunc(checkedElsewhere, func(prefix string) bool { return strings.HasPrefix(event.Channel, prefix) }) {

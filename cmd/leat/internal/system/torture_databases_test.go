@@ -101,7 +101,7 @@ func (t *torture) newPair() *pair {
 
 	lease, never := api.Duration(callWithin), 0
 	for i, c := range p.both {
-		p.logs[i] = persist(p, c.LogIdentity).ID
+		p.logs[i] = persist(p.torture, c.LogIdentity).ID
 		for _, queue := range []string{pairOrders, pairInvoices} {
 			_, err := c.DeclareChannel(t.Context(), queue, api.ChannelSpec{Policy: api.PolicyPatch{Lease: &lease, MaxDeliveries: &never}})
 			require.NoError(t, err)
@@ -112,14 +112,14 @@ func (t *torture) newPair() *pair {
 }
 
 // persist repeats an idempotent call until it succeeds.
-func persist[T any](p *pair, call func(context.Context) (T, error)) (none T) {
-	for began := time.Now(); p.Context().Err() == nil; pauseFor(p.Context(), 20*time.Millisecond) {
-		result, err := bounded(p.Context(), call)
+func persist[T any](t *torture, call func(context.Context) (T, error)) (none T) {
+	for began := time.Now(); t.Context().Err() == nil; pauseFor(t.Context(), 20*time.Millisecond) {
+		result, err := bounded(t.Context(), call)
 		if err == nil {
 			return result
 		}
-		if p.refused(err); time.Since(began) > 2*timeout {
-			p.violation(0, "a call is refused for ever: %v", err)
+		if t.refused(err); time.Since(began) > 2*timeout {
+			t.violation(0, "a call is refused for ever: %v", err)
 			break
 		}
 	}
@@ -127,7 +127,7 @@ func persist[T any](p *pair, call func(context.Context) (T, error)) (none T) {
 }
 
 func (p *pair) publish(c *client.Client, queue, payload string, causes ...domain.MessageID) domain.MessageID {
-	return persist(p, func(ctx context.Context) (domain.MessageID, error) {
+	return persist(p.torture, func(ctx context.Context) (domain.MessageID, error) {
 		message := api.Message{Payload: json.RawMessage(payload), DedupID: payload, CausedBy: causes}
 		result, err := c.PublishBatch(ctx, queue, client.Batch{Messages: []api.Message{message}})
 		if err != nil {
@@ -225,9 +225,9 @@ func (p *pair) await(c *client.Client, queue string) {
 func (p *pair) check() {
 	p.Helper()
 	for i, c := range p.both {
-		require.Equal(p, p.logs[i], persist(p, c.LogIdentity).ID, "the log ID has changed")
+		require.Equal(p, p.logs[i], persist(p.torture, c.LogIdentity).ID, "the log ID has changed")
 	}
-	billed := persist(p, func(ctx context.Context) (all []string, err error) {
+	billed := persist(p.torture, func(ctx context.Context) (all []string, err error) {
 		err = p.pool.QueryRow(ctx, `select array_agg(payload) from public.billed`).Scan(&all)
 		return all, err
 	})

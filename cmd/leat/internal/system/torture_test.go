@@ -45,9 +45,10 @@ var (
 // torture_faults_test.go injects the faults, and torture_check_test.go checks all responses against the log. Every
 // fourth round adds a second database (torture_databases_test.go).
 //
-// torture_repairs_test.go has an operator who repairs a consumer group, torture_crowd_test.go a load on many channels,
-// torture_settings_test.go the settings of the queues, torture_overload_test.go queues whose limit or TTL is reached,
-// torture_patroni_test.go the rounds on Patroni, and torture_hosts_test.go those on several hosts.
+// torture_repairs_test.go has an operator who repairs a consumer group, torture_held_test.go a read model with poison
+// events, torture_crowd_test.go a load on many channels, torture_settings_test.go the settings of the queues,
+// torture_overload_test.go queues whose limit or TTL is reached, torture_patroni_test.go the rounds on Patroni, and
+// torture_hosts_test.go those on several hosts.
 type torture struct {
 	*testing.T
 	seed     uint64
@@ -214,6 +215,7 @@ func (t *torture) run(faults func()) {
 		}
 	})
 	repairs := t.startRepairs(publishing, reading, &publishers, &readers)
+	parcels := t.startParcels(publishing, reading, &publishers, &readers)
 	churn := t.startChurn(publishing, &publishers)
 	entities := t.startEntities(publishing, &publishers)
 	t.startCrowd(publishing, reading, &publishers, &readers)
@@ -234,6 +236,7 @@ func (t *torture) run(faults func()) {
 	queues := slices.Concat([]string{"jobs", "orders"}, crowdQueues, overload.names())
 	t.drained(queues)
 	repairs.finish()
+	parcels.finish()
 	tail.finish()
 	group.finish()
 	t.drained(queues) // check that no message has arrived since the queues were first drained
@@ -244,6 +247,7 @@ func (t *torture) run(faults func()) {
 	tail.check()
 	group.check()
 	repairs.check()
+	parcels.check()
 	log.check()
 	churn.check()
 	entities.check()
