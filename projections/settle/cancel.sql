@@ -13,6 +13,7 @@ declare
     channel leat.channels := leat_core.hold_queue(queue);
     runs    tid[];
     held    bigint := 0;
+    dead    bigint := leat_core.dead_entries('leat.runs_key');
 begin
     perform leat_core.need_read_committed('leat.cancel');
     perform leat_core.note_cancellation(queue);
@@ -45,6 +46,12 @@ begin
         end if;
     end if;
     runs := leat_core.lock_key_runs(channel, key, null, null);
+    if channel.mode <> 'fifo' and cardinality(runs) <= 50 and leat_core.dead_entries('leat.runs_key') - dead > 200 then
+        -- An open transaction, perhaps this one, keeps the mixed runs that earlier cancellations have split, and each search
+        -- passes them all. So split these for the last time. That takes a row for each key, but the index finds those directly.
+        runs := leat_core.unmix_runs(runs);
+        runs := array(select r.ctid from leat.queue_runs r where r.ctid = any (runs) and r.routing_key = key);
+    end if;
     runs := leat_core.split_off_key(runs, key);
     return held + (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, runs, data => '{"reason": "cancelled"}')).size;
 end
