@@ -15,11 +15,12 @@ begin
 end
 $$;
 
--- Returns the first offset that a point has not committed in all partitions.
+-- Returns the first offset that a point with a single partition has not committed.
 create function leat_core.point_next(p leat.points) returns bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off as $$
 begin
-    return (select min(c.next_offset) from leat.point_cursors c where c.channel_id = p.channel_id and c.name = p.name);
+    -- The newest row version comes first, because an open transaction keeps old ones.
+    return (select c.next_offset from leat.point_cursors c where c.channel_id = p.channel_id and c.name = p.name and c.partition = 0 order by 1 desc limit 1);
 end
 $$;
 
@@ -84,7 +85,11 @@ begin
     if p.floats_at is not null then
         perform leat_core.begin_point(p, stream, actor, first);
     end if;
-    select c.* into now_ from leat.point_cursors c where c.channel_id = p.channel_id and c.name = point and c.partition = part for update;
+    select c.* into now_ from leat.point_cursors c
+    where c.channel_id = p.channel_id and c.name = point and c.partition = part
+    order by c.next_offset desc -- as in leat_core.point_next
+    limit 1
+    for update;
     p := leat_core.find_point(stream, point, held is null); -- reread, in case the point was reset during the lock wait
     perform leat_core.check_generation(p, stream, generation);
     if now_.next_offset > last then

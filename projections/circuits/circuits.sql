@@ -133,6 +133,15 @@ begin
 end
 $$;
 
+-- Returns the circuits of these keys that are not closed. It looks up each key, because a plan for "= any" that was made for an
+-- empty table reads all circuits of the queue. The planner inlines this function.
+create function leat_core.blocking_circuits(queue integer, keys text[]) returns setof leat.circuits
+language sql stable as $$
+    select c.*
+    from (select distinct unnest(keys)) k (key)
+    cross join lateral (select * from leat.circuits c where c.channel_id = queue and c.routing_key = k.key and c.state <> 'closed' limit 1) c
+$$;
+
 -- Moves the waiting messages of keys to the dead letters where the circuit is not closed. Messages that the circuit
 -- admits stay. Returns how many messages died. The caller has locked the keys in leat.lanes.
 create function leat_core.dead_letter_waiting(channel integer, now_ timestamptz, actor text, keys text[]) returns bigint
@@ -146,25 +155,20 @@ begin
     into runs, later
     from (
         select r.tid, c.routing_key as key, count(*) filter (where r.timed) over (order by r.first_id) as timed
-        from leat.circuits c
+        from leat_core.blocking_circuits(channel, keys) c
         cross join lateral (
             select r.ctid as tid, r.first_id, r.state = $DELAYED or r.expires_at is not null as timed from leat.queue_runs r
             where r.channel_id = channel and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key = c.routing_key
               and r.rank = 9 and not r.ids <@ c.admitted
             offset 0
         ) r
-        where c.channel_id = channel and c.routing_key = any (keys) and c.state <> 'closed'
     ) w;
     if runs is null then
         return 0;
     elsif later is not null then
         update leat.circuits c set late_arrivals = true where c.channel_id = channel and c.routing_key = any (later);
     end if;
-    admitted := (
-        select range_agg(int8range(a, a, '[]'))
-        from leat.circuits c
-        cross join lateral unnest(c.admitted) a
-        where c.channel_id = channel and c.routing_key = any (keys) and c.state <> 'closed');
+    admitted := (select range_agg(int8range(a, a, '[]')) from leat_core.blocking_circuits(channel, keys) c cross join lateral unnest(c.admitted) a);
     return (leat_core.dead_letter_fifo(channel, now_, actor, '{"reason": "circuit_open"}', leat_core.split_runs(runs, '{(,)}'::int8multirange - admitted))).size;
 end
 $$;

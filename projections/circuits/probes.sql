@@ -165,16 +165,17 @@ create function leat_core.resume_probes(queue integer, keys text[], ids int8mult
 language plpgsql as $$ -- runs under its callers' settings
 declare
     due     timestamptz := (select now_ + nullif(c.circuit_cool_down, '0') from leat.channels c where c.id = queue);
+    key     text;
     circuit leat.circuits;
 begin
-    for circuit in
+    for key in select b.routing_key from leat_core.blocking_circuits(queue, keys) b where due is not null and ids @> b.message_id order by 1 loop
         update leat.circuits c
         set probe_at = due, changed_at = now_
-        where c.channel_id = queue and c.routing_key = any (keys) and c.state = 'open' and c.probe_at is null and ids @> c.message_id
-          and due is not null
-        returning c.*
-    loop
-        perform leat_core.change_circuit(circuit, 'culprit_gone', now_, actor);
+        where c.channel_id = queue and c.routing_key = key and c.state = 'open' and c.probe_at is null and ids @> c.message_id
+        returning c.* into circuit;
+        if found then
+            perform leat_core.change_circuit(circuit, 'culprit_gone', now_, actor);
+        end if;
     end loop;
 end
 $$;

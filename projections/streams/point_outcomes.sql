@@ -163,9 +163,14 @@ begin
     end if;
     part := leat_core.partition_at(p, place);
     if exists (
-        select from leat.point_cursors c
-        where c.channel_id = p.channel_id and c.name = p.name and c.partition = coalesce(part, c.partition)
-          and case when c.next_offset <= place then leat_core.first_matching_offset(p, c.partition, c.next_offset, place + 1) <= place end)
+        select from generate_series(coalesce(part, 0), coalesce(part, p.partitions - 1)) k (partition)
+        cross join lateral ( -- newest row version first, because an open transaction keeps old ones
+            select c.partition, c.next_offset from leat.point_cursors c
+            where c.channel_id = p.channel_id and c.name = p.name and c.partition = k.partition
+            order by c.next_offset desc
+            limit 1
+        ) c
+        where case when c.next_offset <= place then leat_core.first_matching_offset(p, c.partition, c.next_offset, place + 1) <= place end)
     then
         return 'pending';
     end if;
