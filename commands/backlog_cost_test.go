@@ -102,7 +102,7 @@ func TestAckedMessagesCostNothing_Long(t *testing.T) { // not parallel: it count
 	)
 }
 
-// Raising a queue's floor while a transaction is open does not hide the messages that this transaction makes ready.
+// Raising a queue's floor past an open transaction does not hide the messages that this transaction makes ready.
 func TestFloorHidesNothing(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
@@ -118,6 +118,7 @@ func TestFloorHidesNothing(t *testing.T) {
 			raise := func() {
 				exec(t, pool, `select leat.publish($1, 'y', 'b')`, queue)
 				exec(t, pool, `select leat.ack($1, array(select receipt from leat.poll($1, routing_keys => '{b}')))`, queue)
+				exec(t, pool, fallBehindSQL)
 				exec(t, pool, `select leat_core.raise_floor(leat_core.live_channel($1))`, queue)
 			}
 			raise()

@@ -462,10 +462,10 @@ func TestMergedSizeStillCounts(t *testing.T) {
 	b.publishTexts("q", "", "1", "2")
 	views := projections.New(b.pool, slog.New(slog.DiscardHandler))
 	exec(t, b.pool, `select setval('leat.position_seq', last_value + 1000) from leat.position_seq;
-		alter function leat_core.settled_position rename to settled_position_when_idle;
-		create function leat_core.settled_position() returns bigint language sql as $$
+		alter function leat_core.scan_bound rename to scan_bound_when_idle;
+		create function leat_core.scan_bound(out upto bigint, out passed jsonb) language sql as $$
 			select nextval('leat.position_seq');
-			select leat_core.settled_position_when_idle()
+			select * from leat_core.scan_bound_when_idle()
 		$$`)
 	require.NoError(t, views.MendSizes(ctx))
 	require.Equal(t, domain.QueueFull, b.tryPublish("q", "", 1))

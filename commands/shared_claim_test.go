@@ -120,7 +120,8 @@ func TestSharedClaimTimesEachQueue(t *testing.T) {
 	t.Parallel()
 	c := newCrowd(t, "standard")
 	c.execute(`select leat_core.raise_floor(leat_core.live_channel('c4'))`)
-	c.execute(fmt.Sprintf(`create or replace function leat_core.floor_of(queue integer, out ids bigint[], out delivery bigint, out returns bigint)
+	c.execute(fmt.Sprintf(`create or replace function leat_core.floor_of(queue integer, out ids bigint[], out delivery bigint, out returns bigint,
+		out passed jsonb, out fallback bigint)
 		language plpgsql stable as $$begin perform pg_sleep(0.06) where queue = %d; end$$`, c.channels[4]))
 	c.publishShared(c.toEach(""))
 	polls, release := c.holdPolls(1)

@@ -184,7 +184,8 @@ func TestOnlyASlowQueuePollsAlone(t *testing.T) {
 	b, pool, queues := withSlowPool(t)
 	slow := queues[1]
 	exec(t, b.pool, `select leat_core.raise_floor(leat_core.live_channel($1))`, slow.Name)
-	exec(t, b.pool, fmt.Sprintf(`create or replace function leat_core.floor_of(queue integer, out ids bigint[], out delivery bigint, out returns bigint)
+	exec(t, b.pool, fmt.Sprintf(`create or replace function leat_core.floor_of(queue integer, out ids bigint[], out delivery bigint, out returns bigint,
+		out passed jsonb, out fallback bigint)
 		language plpgsql stable as $$begin perform pg_sleep(0.06) where queue = %d; end$$`, slow.ID))
 	pool.wait.Store(int64(core.SlowScan))
 

@@ -36,6 +36,15 @@ begin
 end
 $$;
 
+-- Returns how far the position that an advisory lock fences lies behind the last assigned one, or null if the lock is no fence.
+-- objid is the position modulo 2^31, so a fence at an even newer position wraps around to a huge distance, and is ignored. The
+-- planner inlines this function.
+create function leat_core.fence_distance(classid oid, objid oid, objsubid smallint, last bigint) returns bigint
+language sql immutable as $$
+    select case when classid = leat_core.lock_class('fence') and objsubid = 2 and (last - objid::bigint) & 2147483647 < 1073741824
+        then (last - objid::bigint) & 2147483647 end
+$$;
+
 -- Returns the highest log position up to which every event has been committed or rolled back. It reads the position
 -- sequence first, and pg_locks in a later statement. That order guarantees that a transaction with a position up to the
 -- value read has either ended or still shows its lock (leat_core.fence). The caller must read the events in a later
@@ -50,18 +59,9 @@ begin
         return (select coalesce(max(s.position), 0) from leat.settled s);
     end if;
     select s.last_value into last from leat.position_seq s;
-    -- Find how far the oldest locked position lies behind the last assigned one. objid is the locked position modulo
-    -- 2^31, so a lock on an even newer position wraps around to a huge distance, and is ignored.
-    select max(h.distance) into held
-    from (
-        select mod(mod(last - l.objid::bigint, 2147483648) + 2147483648, 2147483648) as distance
-        from pg_catalog.pg_locks l
-        where l.locktype = 'advisory'
-          and l.classid = leat_core.lock_class('fence')
-          and l.objsubid = 2
-          and l.database = (select d.oid from pg_catalog.pg_database d where d.datname = current_database())
-    ) h
-    where h.distance < 1073741824;
+    select max(leat_core.fence_distance(l.classid, l.objid, l.objsubid, last)) into held
+    from pg_catalog.pg_locks l
+    where l.locktype = 'advisory' and l.database = (select d.oid from pg_catalog.pg_database d where d.datname = current_database());
     return last - coalesce(held, 0);
 end
 $$;

@@ -201,7 +201,12 @@ begin
         picks := leat_core.pick_standard(channel, now_, wants, routing_keys, from_ids, grain);
     end if;
     if dead_entries_before is not null then
-        if leat_core.floor_is_behind(dead_entries_before, floor.returns) then
+        if channel.mode <> 'fifo' and leat_core.fallback_position(floor.passed) is distinct from floor.fallback then
+            -- A transaction that the floor has passed has just ended. The pick may have seen its later messages without the
+            -- earlier ones, so start again. In a FIFO queue, the lanes keep the order.
+            return query select * from leat_core.claim(queue, wants, leases, consumers, routing_keys, null, grain, may_stay_open, one_per_key);
+            return;
+        elsif leat_core.floor_is_behind(dead_entries_before, floor.returns) then
             perform leat_core.raise_floor(channel);
         end if;
     end if;

@@ -151,6 +151,10 @@ begin
         returns := 0;
         if known.has_floor then
             floor := leat_core.floor_of(channel.id);
+            if floor.passed is not null then -- such a floor can fall back during the pick
+                unqualified := unqualified || q;
+                continue;
+            end if;
             bounds := floor.ids;
             returns := floor.returns;
         end if;

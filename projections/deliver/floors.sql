@@ -1,7 +1,8 @@
 -- While a session holds an old snapshot, the indexes keep dead entries for removed messages, and a scan from the front
 -- of a queue reads them all. To skip them, scans start at a floor: a stored lower bound for the live entries. A row
 -- that later becomes ready below the floor is still found, because its "returned" column is set to the current log
--- position, and readers lower the floor to include such rows.
+-- position, and readers lower the floor to include such rows. They also lower it when an open transaction that it has
+-- passed has ended (eventstore/scan_bounds.sql).
 
 -- Returns the log position to store in the "returned" column when a message batch or FIFO key becomes ready. It first
 -- calls leat_core.fence, so that this position counts as still being written until the transaction ends. That keeps a
@@ -21,19 +22,29 @@ $$;
 --             a FIFO queue has a single bound, for the first messages of its keys
 --   delivery  the earliest delivery that can still be in flight
 --   returns   the number of rows that have become ready since the floor was stored
-create function leat_core.floor_of(queue integer, out ids bigint[], out delivery bigint, out returns bigint)
+--   passed    the transactions that the stored floor has passed
+--   fallback  the position to which those of them that have ended lower it
+create function leat_core.floor_of(queue integer, out ids bigint[], out delivery bigint, out returns bigint, out passed jsonb, out fallback bigint)
 language plpgsql stable as $$ -- runs under its callers' settings
 declare
     since          bigint;
     returned_group record;
 begin
-    select f.ids, f.delivery, f.position into ids, delivery, since
+    select f.ids, f.delivery, f.position, f.passed into ids, delivery, since, passed
     from leat.queue_floors f
     where f.channel_id = queue
     order by f.turn desc
     limit 1;
     if not found then
         return;
+    end if;
+    fallback := leat_core.fallback_position(passed);
+    if fallback is not null then
+        since := least(since, fallback);
+        delivery := least(delivery, fallback + 1);
+        for place in coalesce(array_lower(ids, 1), 1) .. coalesce(array_upper(ids, 1), 0) loop
+            ids[place] := least(ids[place], fallback + 1);
+        end loop;
     end if;
     returns := 0;
     for returned_group in select b.place, min(b.id) as id, count(*) as rows from leat_core.returned_after(queue, since) b group by b.place loop
@@ -112,7 +123,7 @@ begin
     if current_setting('transaction_isolation') <> 'read committed' then -- at higher isolation levels, the snapshot may miss events committed since
         return;
     end if;
-    raised.position := leat_core.settled_position(); -- read this position first, so that later statements see all events up to it
+    select b.upto, b.passed into raised.position, raised.passed from leat_core.scan_bound(channel.id) b;
     current_floor := leat_core.floor_of(channel.id);
     raised.ids := '{}';
     raised.delivery := coalesce((
@@ -143,7 +154,7 @@ begin
 
     select f.* into stored from leat.queue_floors f where f.channel_id = channel.id order by f.turn desc limit 1;
     if found then
-        if (stored.position, stored.delivery, stored.ids) = (raised.position, raised.delivery, raised.ids) then
+        if (stored.position, stored.delivery, stored.ids, stored.passed) is not distinct from (raised.position, raised.delivery, raised.ids, raised.passed) then
             return;
         end if;
         delete from leat.queue_floors f
@@ -152,6 +163,6 @@ begin
             return;
         end if;
     end if;
-    insert into leat.queue_floors (channel_id, position, delivery, ids) values (channel.id, raised.position, raised.delivery, raised.ids);
+    insert into leat.queue_floors (channel_id, position, delivery, ids, passed) values (channel.id, raised.position, raised.delivery, raised.ids, raised.passed);
 end
 $$;

@@ -3,12 +3,16 @@
 -- makes a publish with an older snapshot fail, instead of trusting an outdated size.
 --
 -- While a session holds an old snapshot, the index keeps the deleted rows. So a scan starts at a lower bound stored in the newest
--- merged row, which is advanced from time to time.
+-- merged row, which is raised from time to time (eventstore/scan_bounds.sql).
 
 -- Returns the lower bound of a queue's rows, if it has one. The planner inlines this function and the next.
-create function leat_core.size_bound(queue integer) returns table (since bigint)
+create function leat_core.size_bound(queue integer) returns table (since bigint, passed jsonb)
 language sql stable as $$
-    select m.since from leat.queue_sizes m where m.channel_id = queue and m.since is not null order by m.position desc limit 1
+    select least(m.since, leat_core.fallback_position(m.passed)), m.passed
+    from leat.queue_sizes m
+    where m.channel_id = queue and m.since is not null
+    order by m.position desc
+    limit 1
 $$;
 
 -- Returns the rows whose sum is a queue's size.
@@ -28,19 +32,36 @@ set plan_cache_mode = force_generic_plan
 set enable_seqscan = off
 set enable_bitmapscan = off as $$
 declare
-    bounds  bigint[] := array(
-        select least(lowest[n], coalesce((select b.since from leat_core.size_bound(queues[n]) b), 0)) from generate_subscripts(queues, 1) n);
-    settled bigint;
+    bounds     bigint[];
+    old_passed jsonb[];
+    new_passed jsonb[];
+    raised     bigint;
+    step       record;
 begin
-    if pg_sequence_last_value('leat.position_seq') - 200 > any (bounds) and current_setting('transaction_isolation') = 'read committed' then
-        settled := leat_core.settled_position(); -- read this position first, so that the next statement sees all rows below it
+    select array_agg(least(lowest[n], coalesce(b.since, 0))), array_agg(b.passed) into bounds, old_passed
+    from generate_subscripts(queues, 1) n
+    left join lateral leat_core.size_bound(queues[n]) b on true;
+    new_passed := old_passed;
+    if pg_sequence_last_value('leat.position_seq') - 200 > any (bounds) then
+        if current_setting('transaction_isolation') = 'read committed' then
+            step := leat_core.scan_bound();
+            raised := step.upto;
+            new_passed := array_fill(step.passed, array[cardinality(queues)]);
+        else
+            raised := pg_sequence_last_value('leat.position_seq');
+            new_passed := array(select leat_core.private_bound(b.since, b.passed) from unnest(bounds, old_passed) b (since, passed));
+        end if;
     end if;
     with old as (
         delete from leat.queue_sizes s
         where s.ctid = any (array(
             select r.tid
             from generate_subscripts(queues, 1) n
-            cross join lateral (select s.ctid as tid from leat.queue_sizes s where s.channel_id = queues[n] and s.position >= bounds[n] offset 0) r))
+            cross join lateral (
+                select s.ctid as tid from leat.queue_sizes s
+                where s.channel_id = queues[n] and s.position >= least(bounds[n], leat_core.fallback_position(old_passed[n])) -- one may just have ended
+                offset 0
+            ) r))
         returning s.channel_id, s.messages, s.bytes
     ), totals as (
         select t.channel_id, max(t.n) as n, coalesce(sum(t.messages), 0)::bigint as messages, coalesce(sum(t.bytes), 0)::bigint as bytes
@@ -51,8 +72,9 @@ begin
         ) t
         group by t.channel_id
     ), merged as ( -- its position is read last, so that it is not below its own bound
-        insert into leat.queue_sizes (channel_id, position, since, messages, bytes)
-        select t.channel_id, pg_sequence_last_value('leat.position_seq'), coalesce(settled, bounds[t.n]), t.messages, t.bytes from totals t
+        insert into leat.queue_sizes (channel_id, position, since, passed, messages, bytes)
+        select t.channel_id, pg_sequence_last_value('leat.position_seq'), coalesce(raised, bounds[t.n]), new_passed[t.n], t.messages, t.bytes
+        from totals t
     )
     select array_agg(t.messages), array_agg(t.bytes) into messages, bytes from (select * from totals order by n) t;
 end
