@@ -55,11 +55,15 @@ type CloseCircuitRequest struct {
 	RenewTTL bool `json:"renewTtl,omitempty" doc:"held messages get the queue's messageTtl, if any, instead of the TTL that they have kept, so that none expires now; needs recover"`
 }
 
-// CloseCircuitsRequest closes a page of a queue's circuits.
+// CloseCircuitsRequest closes a queue's circuits: a page of them, unless RoutingKeys or AllPages is set.
 type CloseCircuitsRequest struct {
 	CloseCircuitRequest
 	Cursor string `json:"cursor,omitempty" doc:"nextCursor of the previous page"`
 	Limit  int    `json:"limit,omitempty" minimum:"0" maximum:"1000" doc:"most circuits of a page; default 100"`
+
+	RoutingKeys *[]string `json:"routingKeys,omitempty" minItems:"1" maxItems:"1000" doc:"only the circuits of these keys"`
+	AllPages    bool      `json:"allPages,omitempty" doc:"go on to the last circuit in this request"`
+	DryRun      bool      `json:"dryRun,omitempty" doc:"whether to count the circuits and their messages only, and change nothing"`
 }
 
 // CloseCircuitsResult is the response to a request to close a page of circuits.
@@ -73,6 +77,8 @@ type CloseCircuitsResult struct {
 	NextCursor string `json:"nextCursor,omitempty" doc:"absent on the last page"`
 
 	Warning string `json:"warning,omitempty" doc:"present if the queue's deadLetterRetention will remove the remaining dead letters of a close with recover: false"`
+
+	NextExpiryAt *time.Time `json:"nextExpiryAt,omitempty" doc:"only in a dry run: when the TTL of the next held message ends"`
 }
 
 // CircuitResult is the response to a request to open or close a circuit.

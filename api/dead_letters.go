@@ -36,6 +36,8 @@ type ErrorQueue struct {
 	Queue    string `json:"queue"`
 	Messages int64  `json:"messages" doc:"all its ready and delayed messages"`
 	Fix      string `json:"fix,omitempty" doc:"a command of leat that returns the messages that consumers have failed; absent if they have only expired or overflowed"`
+
+	NotForwarded int64 `json:"notForwarded,omitempty" doc:"those of messages that no queue has forwarded, such as ordinary publishes"`
 }
 
 // DeadLetterGroup is the dead letters of a queue that died for the same reason.
@@ -61,6 +63,19 @@ type RecoverRequest struct {
 	To     *string            `json:"to,omitempty" doc:"channel where the dead letters become new messages; default: their own queue, where they keep their ids"`
 
 	Overtake bool `json:"overtake,omitempty" doc:"with ids: let a message pass earlier dead letters of its FIFO key, which its circuit may deliver after it; otherwise that fails with would_overtake"`
+
+	CloseCircuits bool `json:"closeCircuits,omitempty" doc:"close the circuits that block selected dead letters, which returns all failed and held messages of their keys to the queue, in order. With to, the selected ones go there first, and a circuit stays open if one of them stays"`
+	RenewTTL      bool `json:"renewTtl,omitempty" doc:"with closeCircuits: held messages get the queue's messageTtl, if any, instead of the TTL that they have kept"`
+	DryRun        bool `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing. The counts assume that each message finds a route and room, and may overtake"`
+}
+
+// DeadLettersPreview is what only a dry run says about the selected dead letters.
+type DeadLettersPreview struct {
+	Selected     int64      `json:"selected"`
+	Circuits     int64      `json:"circuits" doc:"circuits that block some of them"`
+	Skipped      int64      `json:"skipped" doc:"those that a FIFO key has gone on without, and that the command would take"`
+	NextExpiryAt *time.Time `json:"nextExpiryAt,omitempty" doc:"when the TTL of the next message ends that those circuits hold"`
+	CountedAt    time.Time  `json:"countedAt" doc:"as filter.diedBefore, it keeps the command from selecting later dead letters"`
 }
 
 // RecoverResult is the response to a recovery.
@@ -77,6 +92,12 @@ type RecoverResult struct {
 
 	QueueFull int64 `json:"queueFull,omitempty" doc:"with filter or all: dead letters that stay because a queue that evicts has no room for them"`
 	Kept      int64 `json:"kept,omitempty" doc:"with to, and filter or all: dead letters that stay because they would reach a queue that has forwarded them, and has kept them too"`
+
+	Closed    int64 `json:"closed,omitempty" doc:"with closeCircuits: circuits that were closed"`
+	ByClosing int64 `json:"byClosing,omitempty" doc:"those of recovered that these circuits have returned to the queue, whether or not they were selected"`
+	Expired   int64 `json:"expired,omitempty" doc:"messages of these circuits that have expired instead, because their TTL had ended"`
+
+	Preview *DeadLettersPreview `json:"preview,omitempty" doc:"only in a dry run"`
 }
 
 // CorrectRequest replaces a dead letter with a corrected message. Omitted fields keep the dead letter's values.
@@ -104,6 +125,7 @@ type PurgeDeadLettersRequest struct {
 	IDs    []domain.MessageID `json:"ids,omitempty" nullable:"false" minItems:"1" maxItems:"1000"`
 	Filter *DeadLettersFilter `json:"filter,omitempty"`
 	All    bool               `json:"all,omitempty"`
+	DryRun bool               `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing"`
 }
 
 // PurgeDeadLettersResult is the response to a purge of dead letters.
@@ -112,6 +134,8 @@ type PurgeDeadLettersResult struct {
 	Remaining int64           `json:"remaining" doc:"with filter or all: selected dead letters that stay"`
 	Failed    []FailedMessage `json:"failed" nullable:"false" doc:"with ids: messages that stay as they were, and why"`
 	Position  domain.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
+
+	Preview *DeadLettersPreview `json:"preview,omitempty" doc:"only in a dry run"`
 }
 
 // FailedMessage is a message that the request did not change, with the reason.

@@ -106,9 +106,15 @@ type WaitingMessage struct {
 	Priority  int              `json:"priority"`
 }
 
+// PurgeRequest is the optional body of a purge.
+type PurgeRequest struct {
+	DryRun bool `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing"`
+}
+
 // PurgeResult is the response to a purge.
 type PurgeResult struct {
 	Purged   int64  `json:"purged" doc:"number of messages that were removed, including those that circuits held"`
+	Held     int64  `json:"held,omitempty" doc:"only in a dry run: those of them that circuits hold"`
 	InFlight int64  `json:"inFlight,omitempty" doc:"number of messages that were left, because consumers have them"`
 	Warning  string `json:"warning,omitempty" doc:"present if messages were left in flight"`
 }
@@ -116,11 +122,13 @@ type PurgeResult struct {
 // CancelRequest names the routing key whose waiting messages are cancelled.
 type CancelRequest struct {
 	RoutingKey string `json:"routingKey" doc:"must not be empty"`
+	DryRun     bool   `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing"`
 }
 
 // CancelResult is the response to a CancelRequest.
 type CancelResult struct {
 	Cancelled int64  `json:"cancelled" doc:"number of messages that were removed, including those that a circuit held; 0 if none was waiting"`
+	Held      int64  `json:"held,omitempty" doc:"only in a dry run: those of them that circuits hold"`
 	InFlight  int64  `json:"inFlight,omitempty" doc:"number of the key's messages that were left, because consumers have them; not counted by a transaction that also publishes to the queue"`
 	Warning   string `json:"warning,omitempty" doc:"present if inFlight is"`
 }

@@ -14,6 +14,8 @@ type ReturnRequest struct {
 	All    bool               `json:"all,omitempty"`
 
 	To *string `json:"to,omitempty" doc:"another queue that gets the messages, also those that no queue has forwarded; default: each goes to the queue in which it failed"`
+
+	DryRun bool `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing. The counts assume that each message finds room"`
 }
 
 // ReturnFilter selects the messages that match all of its fields.

@@ -24,6 +24,7 @@ type CancelRequest struct {
 type Removal struct {
 	Removed  int64
 	InFlight int64 // selected messages that stay, because consumers have them
+	Held     int64 // only from PreviewRemoval: those of Removed that circuits hold
 }
 
 // Cancel removes the ready and delayed messages of a routing key, and those that its circuit holds. It leaves

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/base64"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -111,7 +112,7 @@ func notFIFOError(queue string) *domain.Error {
 	return e
 }
 
-// CloseCircuitsRequest closes a page of the circuits of a FIFO queue.
+// CloseCircuitsRequest closes circuits of a FIFO queue: a page of them, unless RoutingKeys or AllPages is set.
 type CloseCircuitsRequest struct {
 	Queue         string
 	Actor         string
@@ -120,6 +121,12 @@ type CloseCircuitsRequest struct {
 	RenewTTL      bool   // as in CircuitRequest
 	Cursor        string // NextCursor of the previous page
 	Limit         int    // most circuits of the page, up to 1000; default 100
+
+	RoutingKeys []string // only these circuits, up to 1000; nil: any
+	AllPages    bool     // all circuits from Cursor on
+	DryRun      bool     // count what closing the same circuits would do, and change nothing
+	// Progress gets the result so far after each circuit. Default: none.
+	Progress func(CloseCircuitsResult)
 }
 
 // CloseCircuitsResult adds up the CircuitResult of each circuit of a page.
@@ -132,6 +139,8 @@ type CloseCircuitsResult struct {
 	Remaining  int64
 	NextCursor string // "" on the last page
 	Warning    string
+
+	NextExpiryAt *time.Time // only in a dry run: when the TTL of the next held message ends
 }
 
 const (
@@ -160,15 +169,24 @@ func (b Broker) CloseCircuits(ctx context.Context, req CloseCircuitsRequest) (re
 	if err != nil {
 		return result, err
 	}
-	limit := cmp.Or(req.Limit, defaultCircuitsPage)
-	var keys []string
-	if err := stmt.QueryRow(ctx, b.env.Pool, blockedKeysSQL, []any{ch.ID, circuit.RoutingKey, limit + 1}, &keys); err != nil {
+	keys, err := b.keysToClose(ctx, ch.ID, &req, circuit.RoutingKey)
+	if err != nil {
+		return result, err
+	}
+	if limit := req.pageSize(); limit != 0 && len(keys) > limit {
+		keys, result.NextCursor = keys[:limit], circuitsCursorAt(keys[limit])
+	}
+	if req.DryRun {
+		err := b.previewClose(ctx, ch.ID, &req, keys, &result)
 		return result, err
 	}
 	began := time.Now()
-	for i, key := range keys {
-		if i == limit || time.Since(began) > circuitsPageTime {
-			result.NextCursor = circuitsCursorPrefix + base64.RawURLEncoding.EncodeToString([]byte(key))
+	for _, key := range keys {
+		if err := b.checkRunning(ctx); err != nil {
+			return result, err
+		}
+		if req.pageSize() != 0 && time.Since(began) > circuitsPageTime {
+			result.NextCursor = circuitsCursorAt(key)
 			break
 		}
 		circuit.RoutingKey = key
@@ -186,8 +204,62 @@ func (b Broker) CloseCircuits(ctx context.Context, req CloseCircuitsRequest) (re
 			result.Remaining += closed.Remaining
 			result.Warning = cmp.Or(result.Warning, closed.Warning)
 		}
+		if req.Progress != nil {
+			req.Progress(result)
+		}
 	}
 	return result, nil
+}
+
+func circuitsCursorAt(key string) string {
+	return circuitsCursorPrefix + base64.RawURLEncoding.EncodeToString([]byte(key))
+}
+
+// pageSize is 0 if the request has no pages.
+func (r CloseCircuitsRequest) pageSize() int {
+	if r.AllPages || r.RoutingKeys != nil {
+		return 0
+	}
+	return cmp.Or(r.Limit, defaultCircuitsPage)
+}
+
+// keysToClose returns the keys of a request, and the first one of the next page if there is one.
+func (b Broker) keysToClose(ctx context.Context, queue domain.ChannelID, req *CloseCircuitsRequest, first string) (keys []string, err error) {
+	if req.RoutingKeys != nil {
+		return slices.Compact(slices.Sorted(slices.Values(req.RoutingKeys))), nil
+	}
+	var most *int
+	if size := req.pageSize(); size != 0 {
+		most = new(size + 1)
+	}
+	err = stmt.QueryRow(ctx, b.env.Pool, blockedKeysSQL, []any{queue, first, most}, &keys)
+	return keys, err
+}
+
+const countBehindSQL = `-- commands.countBehind
+select d.* from leat_core.count_dead($1, null, keys => coalesce($2::text[], '{}')) d where d.open`
+
+// previewClose adds to result what closing the circuits of some keys would do.
+func (b Broker) previewClose(ctx context.Context, queue domain.ChannelID, req *CloseCircuitsRequest, keys []string, result *CloseCircuitsResult) error {
+	counts, err := b.readDeadCounts(ctx, countBehindSQL, queue, keys)
+	for i, c := range counts {
+		if i == 0 || c.RoutingKey != counts[i-1].RoutingKey {
+			result.Closed++
+		}
+		result.NextExpiryAt = earlier(result.NextExpiryAt, c.NextExpiryAt)
+		switch {
+		case !req.Recover || !c.isBlocked() && !req.ReplaySkipped:
+			result.Remaining += c.Size
+		case c.Expires && !req.RenewTTL:
+			result.Expired += c.Size
+		default:
+			result.Messages += c.Size
+			if !c.isBlocked() {
+				result.Skipped += c.Size
+			}
+		}
+	}
+	return err
 }
 
 // firstCircuit checks the request, and returns the one for the key at which its page begins.
@@ -200,6 +272,19 @@ func (r CloseCircuitsRequest) firstCircuit() (CircuitRequest, error) {
 	}
 	if r.Limit < 0 || r.Limit > maxCircuitsPage {
 		f.Invalid(-1, "limit", "must be from 1 to %d", maxCircuitsPage)
+	}
+	if r.Limit != 0 && r.pageSize() == 0 {
+		f.Invalid(-1, "limit", "cannot be combined with routingKeys or allPages")
+	}
+	switch {
+	case r.RoutingKeys == nil:
+	case len(r.RoutingKeys) == 0 || len(r.RoutingKeys) > maxCircuitsPage:
+		f.Invalid(-1, "routingKeys", "must be 1 to %d keys", maxCircuitsPage)
+	case r.Cursor != "" || r.AllPages:
+		f.Invalid(-1, "routingKeys", "cannot be combined with cursor or allPages")
+	}
+	for i, key := range r.RoutingKeys {
+		f.Key(i, "routingKeys", key)
 	}
 	first := CircuitRequest{Queue: r.Queue, RoutingKey: string(key), Actor: r.Actor, ReplaySkipped: r.ReplaySkipped, RenewTTL: r.RenewTTL}
 	return first, cmp.Or(f.Err(), first.check(r.Recover))

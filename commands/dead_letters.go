@@ -23,6 +23,7 @@ type DeadLetters struct {
 	IDs    []domain.MessageID
 	Filter *DeadLettersFilter
 	All    bool
+	DryRun bool // count the dead letters, and change nothing
 	// Progress gets the result so far after each transaction. Default: none.
 	Progress func(DeadLettersResult)
 }
@@ -49,6 +50,12 @@ type DeadLettersResult struct {
 	Failed      []FailedMessage // failures among the messages selected by IDs
 	Position    domain.Position // upper bound on the positions of the command's events
 	Warning     string          // set if a message recovered by ID overtakes earlier dead letters that its circuit may still deliver
+
+	Closed    int64 // circuits that a recovery has closed
+	ByClosing int64 // those of Done that these circuits have returned to the queue, whether or not they were selected
+	Expired   int64 // held messages that have expired instead
+
+	Preview *DeadLettersPreview // set by a dry run
 }
 
 // FailedMessage is a selected message that the command could not process.
@@ -74,7 +81,7 @@ func (b Broker) PurgeDeadLetters(ctx context.Context, req DeadLetters) (DeadLett
 
 const settleDeadSQL = `-- commands.settleDead
 select d.done, d.circuit_open, d.queue_full, d.kept, d.busy, d.remaining, coalesce(d.next, 0), pg_sequence_last_value('leat.position_seq')
-from leat_core.settle_dead($1, $11::text::leat.event_kind, ` + deadLetterFilterSQL + `, $10, $12, nullif($13, ''), $14, nullif($15, '')) d`
+from leat_core.settle_dead($1, $11::text::leat.event_kind, ` + deadLetterFilterSQL + `, $10, $12, nullif($13, ''), $14, nullif($15, ''), $16) d`
 
 const settleDeadIDsSQL = `-- commands.settleDeadIDs
 select d.statuses, leat_core.check_overtaking(d.overtaken, $7), pg_sequence_last_value('leat.position_seq')
@@ -86,6 +93,8 @@ type deadLetterCommand struct {
 	ttl           pgtype.Interval           // TTL of the recovered or redriven messages
 	redriveTarget string                    // the channel that gets redriven messages
 	overtake      bool                      // messages that are recovered by ID may pass earlier dead letters
+	closeCircuits bool                      // as in RecoverRequest
+	renewTTL      bool                      // as in RecoverRequest
 	pageSize      int                       // messages in one transaction
 	afterCommit   func(...domain.ChannelID) // called with the queue after each commit that changed something; may be nil
 }
@@ -120,13 +129,25 @@ type deadLetterJob struct {
 
 func (w *deadLetterJob) run(ctx context.Context, req DeadLetters) (DeadLettersResult, error) {
 	w.result = DeadLettersResult{}
-	var err error
-	if req.IDs != nil {
-		err = w.processIDs(ctx, req.IDs)
-	} else {
-		err = w.processPages(ctx, req.Filter)
+	var start time.Time
+	err := stmt.QueryRow(ctx, w.broker.env.Pool, databaseTimeSQL, nil, &start)
+	switch {
+	case err != nil:
+	case req.DryRun:
+		err = w.preview(ctx, req, start)
+	case w.closeCircuits:
+		err = w.processAndClose(ctx, req, start)
+	default:
+		err = w.process(ctx, req, start)
 	}
 	return w.result, err
+}
+
+func (w *deadLetterJob) process(ctx context.Context, req DeadLetters, start time.Time) error {
+	if req.IDs != nil {
+		return w.processIDs(ctx, req.IDs)
+	}
+	return w.processPages(ctx, req.Filter, start)
 }
 
 // How long a command retries while another transaction has locked its dead letters.
@@ -163,13 +184,9 @@ func (b Broker) checkRunning(ctx context.Context) error {
 const databaseTimeSQL = `-- commands.databaseTime
 select clock_timestamp()`
 
-// processPages runs the command on all selected dead letters, page by page. It starts again while
-// other transactions hold some of them.
-func (w *deadLetterJob) processPages(ctx context.Context, f *DeadLettersFilter) error {
-	var start time.Time
-	if err := stmt.QueryRow(ctx, w.broker.env.Pool, databaseTimeSQL, nil, &start); err != nil {
-		return err
-	}
+// processPages runs the command on the selected dead letters that died before start, page by page. It starts again
+// while other transactions hold some of them.
+func (w *deadLetterJob) processPages(ctx context.Context, f *DeadLettersFilter, start time.Time) error {
 	filter := f.args(start)
 	for begin, pause := time.Now(), core.BusyBackoff.Min; ; {
 		busy, err := w.runPass(ctx, filter)
@@ -196,7 +213,7 @@ func (w *deadLetterJob) runPass(ctx context.Context, filter []any) (busy int64, 
 			return 0, err
 		}
 		var done, open, full, kept, others, remaining, next int64
-		args := slices.Concat([]any{w.ch.ID}, filter, []any{after, string(w.eventKind), w.ttl, w.actor, w.pageSize, w.redriveTarget})
+		args := slices.Concat([]any{w.ch.ID}, filter, []any{after, string(w.eventKind), w.ttl, w.actor, w.pageSize, w.redriveTarget, w.passesCircuits()})
 		if err := stmt.QueryRow(ctx, w.broker.env.Pool, settleDeadSQL, args, &done, &open, &full, &kept, &others, &remaining, &next, &w.result.Position); err != nil {
 			return 0, err
 		}

@@ -16,6 +16,9 @@ type RecoverRequest struct {
 	TTL time.Duration // counted from the recovery; 0: the queue's TTL, if any
 
 	Overtake bool // IDs may pass earlier dead letters of their FIFO key, which its circuit can still deliver after them
+
+	CloseCircuits bool // close the circuits that block selected dead letters, which recovers all failed and held ones of their keys
+	RenewTTL      bool // as in CircuitRequest; needs CloseCircuits
 }
 
 // redrivePageSize is how many dead letters go to another channel in one transaction. There,
@@ -31,6 +34,9 @@ const redrivePageSize = 10_000
 // same origins, and they follow the links of the channel. Messages that no link takes stay
 // dead. A message that other queues have forwarded gets back its routing key, as in a move by
 // Return. It stays dead if it would reach a queue that has forwarded it and kept it too.
+//
+// With CloseCircuits and To, the selected dead letters leave first, also from behind their circuits. A circuit then
+// closes only if none of them has stayed.
 //
 // A queue that evicts gets only as many messages as it has room for. One that rejects gets all.
 //
@@ -51,6 +57,12 @@ func (b Broker) Recover(ctx context.Context, req RecoverRequest) (DeadLettersRes
 		f.Name("to", req.To)
 	}
 	f.Between(-1, "ttl", req.TTL, 0, check.MaxAhead)
+	if req.RenewTTL && !req.CloseCircuits {
+		f.Invalid(-1, "renewTtl", "needs closeCircuits")
+	}
+	if req.TTL > 0 && req.CloseCircuits && req.To == "" {
+		f.Invalid(-1, "ttl", "does not apply to the messages that closing a circuit recovers: use renewTtl")
+	}
 	if err := f.Err(); err != nil {
 		return DeadLettersResult{}, err
 	}
@@ -59,6 +71,7 @@ func (b Broker) Recover(ctx context.Context, req RecoverRequest) (DeadLettersRes
 		// The transaction itself wakes the pollers of the target queues (leat_core.wake).
 		cmd = deadLetterCommand{eventKind: eventstore.MessageRedriven, pageSize: min(b.deadLetterPageSize, redrivePageSize), redriveTarget: req.To}
 	}
+	cmd.closeCircuits, cmd.renewTTL = req.CloseCircuits, req.RenewTTL
 	if req.TTL > 0 {
 		cmd.ttl = stmt.Interval(req.TTL)
 	}

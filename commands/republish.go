@@ -62,6 +62,8 @@ type RepublishRequest struct {
 	Wait time.Duration
 	// Progress gets the state at the start and after each transaction, and while the republish waits. Default: none.
 	Progress func(eventstore.Republish)
+
+	roomTimeout time.Duration // replaces Wait as the time to wait for room
 }
 
 // The values of RepublishRequest.Newer.
@@ -200,7 +202,7 @@ func (b Broker) Republish(ctx context.Context, req RepublishRequest) (eventstore
 	if err := req.check(); err != nil {
 		return eventstore.Republish{}, err
 	}
-	r := republisher{broker: b, actor: req.Actor, onProgress: req.Progress, ids: slices.Clone(req.IDs), roomTimeout: req.Wait}
+	r := republisher{broker: b, actor: req.Actor, onProgress: req.Progress, ids: slices.Clone(req.IDs), roomTimeout: cmp.Or(req.roomTimeout, req.Wait)}
 	slices.Sort(r.ids)
 	r.ids = slices.Compact(r.ids)
 	err = stmt.QueryRow(ctx, b.env.Pool, planRepublishSQL, req.args(r.ids), r.state.scanTargets()...)

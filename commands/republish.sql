@@ -3,7 +3,8 @@
 -- begins.
 
 -- Plans a republish without starting it, and returns the plan with id 0. source names a channel, or a deleted one if no
--- current channel has that name. Null bounds do not limit the range. The range ends no later than the last event
+-- current channel has that name, or if the first of ids was its message.
+-- Null bounds do not limit the range. The range ends no later than the last event
 -- visible now, so that a republish never reads its own copies. Open transactions may still add events within the range,
 -- so the caller must wait for them before starting. acked_by, ids, again and skip_recalled make it a recall. ids must be
 -- ascending. again, skip_links and skip_recalled are null unless the caller has chosen: this function has their defaults.
@@ -40,6 +41,9 @@ begin
     where c.name = source
     order by c.deleted_at desc nulls first, c.id desc
     limit 1;
+    if ids[1] <= last_assigned and found then
+        channel := coalesce((select c from leat_core.arrivals(null, ids[:1]) a join leat.channels c on c.id = a.channel_id where c.name = source), channel);
+    end if;
     if not found then
         raise exception 'There never was a channel %.', to_json(source) using errcode = 'LE002', column = 'source';
     elsif channel.kind <> 'stream' and num_nonnulls(from_offset, to_offset) > 0 then

@@ -14,6 +14,7 @@ type RetryNowRequest struct {
 	Queue      string
 	Actor      string
 	RoutingKey *string // nil is any; must not be empty
+	DryRun     bool    // count messages, and change nothing
 	// Progress gets the number of messages so far after each transaction. Default: none.
 	Progress func(retried int64)
 }
@@ -47,7 +48,7 @@ func (b Broker) RetryNow(ctx context.Context, req RetryNowRequest) (int64, error
 }
 
 const retryNowSQL = `-- commands.retryNow
-select r.retried, r.next from leat_core.retry_now($1, $2, $3, $4, nullif($5, '')) r`
+select r.retried, r.next from leat_core.retry_now($1, $2, $3, $4, nullif($5, ''), $6) r`
 
 func (b Broker) retryPages(ctx context.Context, req RetryNowRequest) (retried int64, err error) {
 	ch, err := b.env.Channels.FindQueue(ctx, b.env.Pool, req.Queue)
@@ -65,14 +66,16 @@ func (b Broker) retryPages(ctx context.Context, req RetryNowRequest) (retried in
 		default:
 		}
 		var n int64
-		if err := stmt.QueryRow(ctx, b.env.Pool, retryNowSQL, []any{ch.ID, req.RoutingKey, start, *after, req.Actor}, &n, &after); err != nil {
+		if err := stmt.QueryRow(ctx, b.env.Pool, retryNowSQL, []any{ch.ID, req.RoutingKey, start, *after, req.Actor, req.DryRun}, &n, &after); err != nil {
 			return retried, err
 		}
 		if n == 0 {
 			continue
 		}
 		retried += n
-		b.env.Notifier.Committed(ch.ID)
+		if !req.DryRun {
+			b.env.Notifier.Committed(ch.ID)
+		}
 		if req.Progress != nil {
 			req.Progress(retried)
 		}

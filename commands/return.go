@@ -25,6 +25,8 @@ type ReturnRequest struct {
 	All    bool
 	// To is another queue that gets the messages, also those that no queue has forwarded. Default: each goes to its source.
 	To string
+	// DryRun counts the messages that would return if each found room, and changes nothing.
+	DryRun bool
 	// Permits reports whether messages may return to a queue. With To, it reports whether the caller may know about that queue's
 	// dead letters. Default: true for any queue.
 	Permits func(queue string) bool
@@ -305,6 +307,13 @@ select leat_core.record_use(array[$1::integer], '0')`
 // returnTo returns messages to a queue in one transaction, and adds to returned those that have gone. noRoom has those that
 // do not fit, in ascending order. The others were busy.
 func (j *returnJob) returnTo(ctx context.Context, target string, messages []plannedReturn, returned map[int64]bool) (noRoom []int64, err error) {
+	if j.req.DryRun {
+		for _, m := range messages {
+			returned[m.ID] = true
+		}
+		j.result.Returned[target] += int64(len(messages))
+		return nil, nil
+	}
 	var (
 		ids, done   []int64
 		parents     []pgtype.Int8

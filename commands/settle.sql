@@ -238,7 +238,7 @@ begin
             select r.ctid from leat.queue_runs r
             where r.channel_id = queue and r.state <= $DELAYED
               and (not r.fifo or r.routing_key in (select u.key from unnest(lanes) u (key)))
-            for update))).size;
+            for update), data => case when purged > 0 then '{"continues": true}'::jsonb end)).size;
         -- Repeat until nothing is left: while the purge waited for a lock, another transaction may have moved messages
         -- into new rows.
         exit when not exists (select from leat.queue_runs r where r.channel_id = queue and r.state <= $DELAYED and not r.fifo and r.first_id <= upto);

@@ -27,11 +27,13 @@ func (q *Queries) ErrorQueues(ctx context.Context, queues []string) (names []str
 }
 
 const errorQueueSizesSQL = `-- queries.errorQueueSizes
-select (
-    select coalesce(sum(cardinality(r.ids)), 0)
-    from leat.queue_runs r
-    where r.channel_id = (select c.id from leat.channels c where c.name = n.name and c.deleted_at is null) and r.state <= ` + stmt.Delayed + `)
+select s.*
 from unnest($1::text[]) with ordinality n (name, i)
+cross join lateral (
+    select coalesce(sum(cardinality(r.ids)), 0), coalesce(sum(cardinality(r.ids)) filter (where (r.headers ? 'leat-deaths') is not true), 0)
+    from leat.queue_runs r
+    where r.channel_id = (select c.id from leat.channels c where c.name = n.name and c.deleted_at is null) and r.state <= ` + stmt.Delayed + `
+) s
 order by n.i`
 
 // ErrorQueueBacklogs describes the error queues that ErrorQueues names for a queue, and that queue itself if it is one. If queue is "", it
@@ -49,9 +51,10 @@ func (q *Queries) ErrorQueueBacklogs(ctx context.Context, queue string) (found [
 		for i := range found {
 			names[i] = found[i].Name
 		}
-		counts, err := stmt.Collect(ctx, tx, pgx.RowTo[int64], errorQueueSizesSQL, names)
+		type size struct{ Messages, NotForwarded int64 }
+		counts, err := stmt.Collect(ctx, tx, pgx.RowToStructByPos[size], errorQueueSizesSQL, names)
 		for i, n := range counts {
-			found[i].Messages = n
+			found[i].Messages, found[i].NotForwarded = n.Messages, n.NotForwarded
 		}
 		return err
 	})

@@ -63,6 +63,8 @@ type closeBody struct {
 
 func closeBodyOf(r api.CloseCircuitsRequest) (closeBody, error) {
 	switch {
+	case r.RoutingKeys != nil && len(*r.RoutingKeys) == 0: // a nil list would be sent as null, which selects all
+		return closeBody{}, errors.New("close circuits: RoutingKeys is empty")
 	case r.Abandon && (r.Recover || r.ReplaySkipped):
 		return closeBody{}, errors.New("close a circuit: Abandon excludes Recover and ReplaySkipped")
 	case r.ReplaySkipped && r.ExceptSkipped:

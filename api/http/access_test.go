@@ -78,6 +78,7 @@ POST /v1/queues/{name}/consumers/disconnect: operator recover
 POST /v1/queues/{name}/cancel: operator cancel recover
 POST /v1/queues/{name}/retry: operator recover
 POST /v1/queues/{name}/purge: operator recover
+POST /v1/queues/{name}/restore: operator
 GET /v1/queues/{name}/messages: operator auditor read
 PATCH /v1/queues/{name}/messages/{id}: operator recover
 DELETE /v1/queues/{name}/messages/{id}: operator cancel recover
@@ -100,6 +101,7 @@ POST /v1/streams/{name}/points/{point}/commit: operator consume
 POST /v1/streams/{name}/points/{point}/fail: operator consume
 POST /v1/streams/{name}/points/{point}/skip: operator consume
 POST /v1/streams/{name}/points/{point}/reset: operator consume
+POST /v1/streams/{name}/points/{point}/reset/plan: operator consume
 POST /v1/streams/{name}/points/{point}/align: operator consume
 GET /v1/relays: operator auditor
 PUT /v1/relays/{name}: operator

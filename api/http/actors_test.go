@@ -18,6 +18,8 @@ import (
 
 // withoutActor lists the routes, other than GET, that append no event with their caller, and why.
 var withoutActor = map[string]string{
+	"POST /v1/streams/{name}/points/{point}/reset/plan": "rolls back what it tries",
+
 	"POST /v1/find":         "only reads",
 	"POST /v1/reconcile":    "only reads",
 	"POST /v1/config/plan":  "only reads",
@@ -105,6 +107,7 @@ func (c *actorCheck) queues() {
 	id := waiting()
 	c.records("message.altered", "PATCH /v1/queues/q/messages/"+id, `{"delay":"1h"}`)
 	c.records("message.purged", "DELETE /v1/queues/q/messages/"+id, "")
+	c.records("republish.started", "POST /v1/queues/q/restore", `{"ids":[`+id+`]}`)
 	c.records("message.erased", "POST /v1/erase", `{"messageIds":[`+waiting()+`],"reason":"asked"}`)
 	c.records("message.published", "POST /v1/transactions", `{"publish":[{"channel":"q","messages":[{"payload":1}]}]}`)
 	c.declare("linked", `{}`)

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"net/http"
 
 	"leat/api"
@@ -138,10 +139,14 @@ func (s *server) closeCircuit(c *call) error {
 }
 
 var closeCircuitsDoc = operation{
-	id: "closeCircuits", summary: "Close all circuits of a queue, a page at a time",
-	description: "This includes those that were opened by hand. Repeat the request with cursor until there is no nextCursor. " +
+	id: "closeCircuits", summary: "Close all circuits of a queue, or those of some keys",
+	description: "This includes those that were opened by hand. Set allPages, or repeat the request with cursor until there is no nextCursor. " +
 		"If a request fails, the circuits that it has closed stay closed.",
-	bodies: optionalJSONBody[api.CloseCircuitsRequest](), responses: okResponses[api.CloseCircuitsResult]("The result for this page."),
+	bodies: optionalJSONBody[api.CloseCircuitsRequest](),
+	responses: []responseSpec{
+		jsonResponse[api.CloseCircuitsResult](http.StatusOK, "The result for the circuits of this request."),
+		{http.StatusOK, progressResponseDoc, nil, ndjsonType},
+	},
 }
 
 func (s *server) closeCircuits(c *call) error {
@@ -149,14 +154,18 @@ func (s *server) closeCircuits(c *call) error {
 	if err := c.decodeBody(&wire); err != nil {
 		return err
 	}
-	result, err := s.Commands.CloseCircuits(c.ctx(), commands.CloseCircuitsRequest{
-		Queue: c.nameParam(), Actor: c.actor, Recover: wire.Recover, ReplaySkipped: !wire.ExceptSkipped, RenewTTL: wire.RenewTTL,
-		Cursor: wire.Cursor, Limit: wire.Limit,
-	})
-	if err != nil {
-		return err
+	c.op.readOnly = wire.DryRun
+	toWire := func(r commands.CloseCircuitsResult) api.CloseCircuitsResult {
+		r.NextExpiryAt = utcOrNil(r.NextExpiryAt)
+		return api.CloseCircuitsResult(r)
 	}
-	return c.respond(http.StatusOK, api.CloseCircuitsResult(result))
+	return runWithProgress(c, toWire, func(progress func(commands.CloseCircuitsResult)) (commands.CloseCircuitsResult, error) {
+		return s.Commands.CloseCircuits(c.ctx(), commands.CloseCircuitsRequest{
+			Queue: c.nameParam(), Actor: c.actor, Recover: wire.Recover, ReplaySkipped: !wire.ExceptSkipped, RenewTTL: wire.RenewTTL,
+			Cursor: wire.Cursor, Limit: wire.Limit, RoutingKeys: *cmp.Or(wire.RoutingKeys, new([]string)),
+			AllPages: wire.AllPages, DryRun: wire.DryRun, Progress: progress,
+		})
+	})
 }
 
 // circuitRequest reads the routing key from the path or from the query.

@@ -109,3 +109,15 @@ func (s *server) exportDeadLetters(c *call, filter queries.DeadLettersFilter) er
 		return next != "", table.Write(storedMessages(messages, filter.Payload > 0))
 	})
 }
+
+func (s *server) exportMessages(c *call, filter queries.MessagesFilter) error {
+	filter.Limit = cmp.Or(filter.Limit, queries.MaxLimit)
+	return s.streamCSV(c, func(ctx context.Context, table *spreadsheet.Writer) (bool, error) {
+		messages, next, err := s.Queries.Messages(ctx, c.nameParam(), filter)
+		filter.Cursor = next
+		if err != nil {
+			return false, err
+		}
+		return next != "", table.Write(s.queuedMessages(c, messages, filter.Payload > 0))
+	})
+}

@@ -199,7 +199,10 @@ func (s *server) recoverDeadLetters(c *call) error {
 	if err != nil {
 		return err
 	}
-	req := commands.RecoverRequest{DeadLetters: chosen, TTL: time.Duration(wire.TTL), Overtake: wire.Overtake}
+	chosen.DryRun, c.op.readOnly = wire.DryRun, wire.DryRun
+	req := commands.RecoverRequest{
+		DeadLetters: chosen, TTL: time.Duration(wire.TTL), Overtake: wire.Overtake, CloseCircuits: wire.CloseCircuits, RenewTTL: wire.RenewTTL,
+	}
 	if wire.To != nil {
 		if *wire.To == "" {
 			return invalidFieldError("to", "must not be empty: leave it out to recover into the queue itself")
@@ -300,6 +303,7 @@ func (s *server) purgeDeadLetters(c *call) error {
 	if err != nil {
 		return err
 	}
+	req.DryRun, c.op.readOnly = wire.DryRun, wire.DryRun
 	return runWithProgress(c, purgeResultOf, func(progress func(commands.DeadLettersResult)) (commands.DeadLettersResult, error) {
 		req.Progress = progress
 		return s.Commands.PurgeDeadLetters(c.ctx(), req)
@@ -378,12 +382,22 @@ func recoverResultOf(r commands.DeadLettersResult, errorQueues []string) api.Rec
 	return api.RecoverResult{
 		Recovered: r.Done, CircuitOpen: r.CircuitOpen, Remaining: r.Remaining, Failed: failedMessages(r.Failed), Position: r.Position,
 		Warning: r.Warning, ErrorQueues: errorQueues, QueueFull: r.QueueFull, Kept: r.Kept,
+		Closed: r.Closed, ByClosing: r.ByClosing, Expired: r.Expired, Preview: deadLettersPreviewOf(r.Preview),
 	}
 }
 
 func purgeResultOf(r commands.DeadLettersResult) api.PurgeDeadLettersResult {
 	return api.PurgeDeadLettersResult{
-		Purged: r.Done, Remaining: r.Remaining, Failed: failedMessages(r.Failed), Position: r.Position,
+		Purged: r.Done, Remaining: r.Remaining, Failed: failedMessages(r.Failed), Position: r.Position, Preview: deadLettersPreviewOf(r.Preview),
+	}
+}
+
+func deadLettersPreviewOf(p *commands.DeadLettersPreview) *api.DeadLettersPreview {
+	if p == nil {
+		return nil
+	}
+	return &api.DeadLettersPreview{
+		Selected: p.Selected, Circuits: p.Circuits, Skipped: p.Skipped, NextExpiryAt: utcOrNil(p.NextExpiryAt), CountedAt: p.CountedAt.UTC(),
 	}
 }
 

@@ -18,7 +18,7 @@ func (s *server) visibleErrorQueues(c *call) ([]string, error) {
 func (s *server) errorQueuesOf(c *call, found []queries.ErrorQueue) (list []api.ErrorQueue) {
 	for _, queue := range found {
 		if s.hasRight(c, access.OnChannel, queue.Name) {
-			list = append(list, api.ErrorQueue{Queue: queue.Name, Messages: queue.Messages, Fix: queue.Fix})
+			list = append(list, api.ErrorQueue{Queue: queue.Name, Messages: queue.Messages, NotForwarded: queue.NotForwarded, Fix: queue.Fix})
 		}
 	}
 	return list

@@ -22,7 +22,7 @@ var peekDoc = operation{
 		queryParameter[string]("routingKey", "only messages with this routing key"),
 		queryParameter[string]("consumer", "only the messages that this consumer has in flight; excludes asOf"),
 		payloadParameter, payloadLimitParameter),
-	responses: okResponses[api.MessagePage]("A page of messages."),
+	responses: append(okResponses[api.MessagePage]("A page of messages."), csvResponse),
 }
 
 func (s *server) peek(c *call) error {
@@ -41,6 +41,9 @@ func (s *server) peek(c *call) error {
 	var err error
 	if filter.AsOf, err = s.resolveAsOf(c); err != nil {
 		return err
+	}
+	if c.wantsCSV() {
+		return s.exportMessages(c, filter)
 	}
 	messages, next, err := s.Queries.Messages(c.ctx(), c.nameParam(), filter)
 	if err != nil {
@@ -111,6 +114,14 @@ func (s *server) cancelMessages(c *call) error {
 	if err := c.decodeBody(&req); err != nil {
 		return err
 	}
+	if req.DryRun {
+		c.op.readOnly = true
+		result, err := s.Commands.PreviewRemoval(c.ctx(), c.nameParam(), &req.RoutingKey)
+		if err != nil {
+			return err
+		}
+		return c.respond(http.StatusOK, api.CancelResult{Cancelled: result.Removed, Held: result.Held, InFlight: result.InFlight})
+	}
 	result, err := s.Commands.Cancel(c.ctx(), commands.CancelRequest{Queue: c.nameParam(), Actor: c.actor, RoutingKey: req.RoutingKey})
 	if err != nil {
 		return err
@@ -150,9 +161,12 @@ func (s *server) retryNow(c *call) error {
 	if err := c.decodeBody(&req); err != nil {
 		return err
 	}
+	c.op.readOnly = req.DryRun
 	result := func(retried int64) api.RetryNowResult { return api.RetryNowResult{Retried: retried} }
 	return runWithProgress(c, result, func(progress func(int64)) (int64, error) {
-		return s.Commands.RetryNow(c.ctx(), commands.RetryNowRequest{Queue: c.nameParam(), Actor: c.actor, RoutingKey: req.RoutingKey, Progress: progress})
+		return s.Commands.RetryNow(c.ctx(), commands.RetryNowRequest{
+			Queue: c.nameParam(), Actor: c.actor, RoutingKey: req.RoutingKey, DryRun: req.DryRun, Progress: progress,
+		})
 	})
 }
 

@@ -173,19 +173,12 @@ var resetPointDoc = operation{
 }
 
 func (s *server) resetPoint(c *call) error {
-	var to api.PointStart
-	if err := c.decodeBody(&to); err != nil {
-		return err
-	}
-	if to.From == "" {
-		return invalidFieldError("from", "must be given: earliest, latest, an offset, or a time")
-	}
-	start, err := parseStreamStart(to.From, to.Epoch)
+	to, start, err := decodeReset(c)
 	if err != nil {
 		return err
 	}
 	if to.KeepAhead {
-		return s.resetOvertaken(c, start)
+		return s.resetOvertaken(c)
 	}
 	if err := s.Points.Reset(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), start); err != nil {
 		return err
@@ -193,10 +186,7 @@ func (s *server) resetPoint(c *call) error {
 	return s.respondWithPlacedPoint(c, http.StatusOK)
 }
 
-func (s *server) resetOvertaken(c *call, start domain.Start) error {
-	if start != (domain.Start{Kind: domain.StartEarliest}) {
-		return invalidFieldError("keepAhead", "goes only with from earliest, and without an epoch")
-	}
+func (s *server) resetOvertaken(c *call) error {
 	if err := s.Points.ResetOvertaken(c.ctx(), c.actor, c.nameParam(), c.pathParam("point")); err != nil {
 		return err
 	}

@@ -33,7 +33,8 @@ func (s *server) returnDeadLetters(c *call) error {
 	if err != nil {
 		return err
 	}
-	req := commands.ReturnRequest{Queue: c.nameParam(), Actor: c.actor, IDs: wire.IDs, Filter: filter, All: wire.All}
+	c.op.readOnly = wire.DryRun
+	req := commands.ReturnRequest{Queue: c.nameParam(), Actor: c.actor, IDs: wire.IDs, Filter: filter, All: wire.All, DryRun: wire.DryRun}
 	if wire.To != nil {
 		err = s.authorizeMove(c, &req, *wire.To)
 	} else {

@@ -50,6 +50,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{post, "/v1/queues/{name}/cancel", access.Recover | access.Cancel, s.untilRevoked(s.cancelMessages), cancelMessagesDoc},
 		{post, "/v1/queues/{name}/retry", access.Recover, s.untilRevoked(s.retryNow), retryNowDoc},
 		{post, "/v1/queues/{name}/purge", access.Recover, s.untilRevoked(s.purge), purgeDoc},
+		{post, "/v1/queues/{name}/restore", access.Recover, s.untilRevoked(s.restoreMessages), restoreDoc},
 		{get, "/v1/queues/{name}/messages", access.Read, s.logRead(s.peek), peekDoc},
 		{patch, "/v1/queues/{name}/messages/{id}", access.Recover, s.alterMessage, alterMessageDoc},
 		{methodDelete, "/v1/queues/{name}/messages/{id}", access.Recover | access.Cancel, s.cancelMessage, cancelMessageDoc},
@@ -73,6 +74,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{post, "/v1/streams/{name}/points/{point}/fail", access.Consume, s.failPoint, failPointDoc},
 		{post, "/v1/streams/{name}/points/{point}/skip", access.Consume, s.skipPoint, skipPointDoc},
 		{post, "/v1/streams/{name}/points/{point}/reset", access.Consume, s.resetPoint, resetPointDoc},
+		{post, "/v1/streams/{name}/points/{point}/reset/plan", access.Consume, s.planReset, planResetDoc},
 		{post, "/v1/streams/{name}/points/{point}/align", access.Consume, s.alignPoint, alignPointDoc},
 
 		{get, "/v1/relays", access.Read, s.listRelays, listRelaysDoc},

@@ -114,13 +114,21 @@ func (s *server) release(c *call) (err error) {
 
 var purgeDoc = operation{
 	id: "purge", summary: "Remove all ready, delayed and held messages; messages in flight and other dead letters stay",
-	bodies: optionalJSONBody[struct{}](), responses: okResponses[api.PurgeResult]("The number of removed messages."),
+	bodies: optionalJSONBody[api.PurgeRequest](), responses: okResponses[api.PurgeResult]("The number of removed messages."),
 }
 
 func (s *server) purge(c *call) error {
-	var none struct{}
-	if err := c.decodeBody(&none); err != nil {
+	var req api.PurgeRequest
+	if err := c.decodeBody(&req); err != nil {
 		return err
+	}
+	if req.DryRun {
+		c.op.readOnly = true
+		result, err := s.Commands.PreviewRemoval(c.ctx(), c.nameParam(), nil)
+		if err != nil {
+			return err
+		}
+		return c.respond(http.StatusOK, api.PurgeResult{Purged: result.Removed, Held: result.Held, InFlight: result.InFlight})
 	}
 	result, err := s.Commands.Purge(c.ctx(), c.actor, c.nameParam())
 	if err != nil {

@@ -8,8 +8,9 @@
 -- The functions skip messages that other transactions hold, and never wait for them. They wait briefly for a queue that evicts (room.sql).
 
 -- Settles one page of the dead letters that a filter chooses. Unless the messages are purged, the
--- function skips keys whose circuit is not closed. It recovers the chosen dead letters of a FIFO
--- key together, even beyond the page. A message that has no route into the target stays dead.
+-- function skips keys whose circuit is not closed, but a redrive with past_circuits takes them.
+-- It recovers the chosen dead letters of a FIFO key together, even beyond the page. A message
+-- that has no route into the target stays dead.
 --
 --   done          how many messages were settled
 --   circuit_open  how many messages are behind a circuit that is not closed
@@ -29,6 +30,7 @@ create function leat_core.settle_dead(
     actor  text,
     page   integer,
     target text default null, -- where redriven messages go
+    past_circuits boolean default false, -- only for a redrive
     out done         bigint,
     out circuit_open bigint,
     out queue_full   bigint,
@@ -45,6 +47,7 @@ set enable_bitmapscan = off as $$
 declare
     channel    leat.channels := leat_core.hold_queue(queue);
     now_       timestamptz := clock_timestamp();
+    passes     boolean := kind = 'message.purged' or past_circuits;
     upto       bigint;
     held       text[]; -- FIFO keys being recovered, which this function has locked in leat.lanes
     runs       tid[];
@@ -82,7 +85,7 @@ begin
           and r.first_id <= case when held is null then upto else 9223372036854775807 end
           -- With coalesce, PostgreSQL hashes the keys once instead of joining them.
           and (held is null or coalesce(r.routing_key in (select h.key from unnest(held) h (key)), false))
-          and (channel.mode <> 'fifo' or kind = 'message.purged' or not exists (
+          and (channel.mode <> 'fifo' or passes or not exists (
             select from leat.circuits c
             where c.channel_id = queue and c.routing_key = r.routing_key and c.state <> 'closed'))
         for update of r skip locked), filter.ids);
@@ -95,7 +98,8 @@ begin
         if kind = 'message.recovered' then
             select f.* into runs, no_room from leat_core.runs_that_fit(channel, runs) f;
         end if;
-        done := (leat_core.move_runs(now_, kind, queue, actor, runs, expires => now_ + ttl)).size;
+        done := (leat_core.move_runs(now_, kind, queue, actor, runs, expires => now_ + ttl,
+            data => case when kind = 'message.purged' and after > 0 then '{"continues": true}'::jsonb end)).size;
     end if;
 
     -- The rest of a run that was split may begin after this page. Then the next page counts it.
@@ -104,11 +108,8 @@ begin
     into remaining, circuit_open, queue_full, kept, lost
     from (
         select
-            case
-                when filter.ids is null or filter.ids @> int8range(r.first_id, r.ids[cardinality(r.ids)], '[]') then cardinality(r.ids)
-                else (select count(*) from unnest(r.ids) i (id) where filter.ids @> i.id)
-            end as size,
-            kind <> 'message.purged' and r.fifo and exists (
+            leat_core.count_chosen(r, filter) as size,
+            not passes and r.fifo and exists (
                 select from leat.circuits c
                 where c.channel_id = queue and c.routing_key = r.routing_key and c.state <> 'closed') as behind,
             leat_core.count_among(r.ids, no_room) as no_room, leat_core.count_among(r.ids, barred) as barred,
@@ -278,6 +279,16 @@ language sql immutable as $$
     select (filter.routing_key is null or run.routing_key = filter.routing_key)
        and leat_core.death_matches(run.cause, run.died_at, filter)
        and (filter.ids is null or filter.ids && int8range(run.first_id, run.ids[cardinality(run.ids)], '[]'))
+$$;
+
+-- Returns how many messages of a run the filter chooses.
+create function leat_core.count_chosen(run leat.queue_runs, filter leat.dead_filter) returns bigint
+language sql immutable as $$
+    select case
+        when leat_core.is_chosen(run, filter) is not true then 0
+        when filter.ids is null or filter.ids @> int8range(run.first_id, run.ids[cardinality(run.ids)], '[]') then cardinality(run.ids)
+        else leat_core.count_among(run.ids, filter.ids)
+    end
 $$;
 
 -- Returns the queue, and keeps it from being deleted before the transaction ends. Commands on

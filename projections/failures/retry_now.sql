@@ -1,9 +1,10 @@
 -- Ends the backoff of one page of a queue's failed messages, or of those with a routing key. They keep their attempts and
 -- their place. Only failures before failed_before count, so that later pages leave out a message that has failed again.
 --
---   retried  how many messages are due now
+--   retried  how many messages are due now, or would be with dry_run
 --   next     the value of after for the next page; null: this was the last page
-create function leat_core.retry_now(queue integer, key text, failed_before timestamptz, after bigint, actor text, out retried bigint, out next bigint)
+create function leat_core.retry_now(queue integer, key text, failed_before timestamptz, after bigint, actor text, dry_run boolean default false,
+    out retried bigint, out next bigint)
 language plpgsql
 set search_path = ''
 set plan_cache_mode = force_generic_plan
@@ -34,7 +35,13 @@ begin
         return;
     end if;
     retries := leat_core.in_backoff(queue, page.firsts, page.dues, failed_before);
-    if channel.mode = 'fifo' then
+    if dry_run then
+        select coalesce(sum(case when key is null or r.keys is null then cardinality(r.ids) else cardinality(array_positions(r.keys, key)) end), 0)
+        into retried
+        from leat.queue_runs r
+        where r.channel_id = queue and r.state = $DELAYED and r.first_id > 0 and r.first_id = any (retries);
+        return;
+    elsif channel.mode = 'fifo' then
         perform from (select distinct u.key from unnest(page.firsts, page.keys) u (id, key) where u.id = any (retries) order by u.key) k
         cross join lateral (
             select from leat.lanes l where l.channel_id = queue and l.routing_key = k.key order by l.turn desc limit 1 for update

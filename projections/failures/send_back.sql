@@ -193,12 +193,9 @@ create function leat_core.redrive_runs(
 )
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    entry leat.channels := leat_core.live_channel(target, 'to');
+    entry leat.channels := leat_core.redrive_target(channel, target);
     plan  record;
 begin
-    if entry.id = channel.id then
-        raise exception 'to must be another channel than the queue: leave it out to recover into the queue' using errcode = 'LE003', column = 'to';
-    end if;
     with dead as materialized (
         select unnest(r.ids) as id, r.headers ? 'leat-deaths' as forwarded from leat.queue_runs r where r.ctid = any (runs)
     ), forwards as materialized (
@@ -214,5 +211,18 @@ begin
     select s.sent, s.no_room, s.kept, s.unroutable into sent, no_room, kept, unroutable
     from leat_core.send_back(channel, entry, now_, actor, runs, plan.ids, plan.parents, true,
         expires_at => now_ + ttl, barred_ids => plan.barred_ids, barred_queues => plan.barred_queues) s;
+end
+$$;
+
+-- Returns the channel that a redrive of a queue's dead letters names, or refuses it.
+create function leat_core.redrive_target(queue leat.channels, target text) returns leat.channels
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    entry leat.channels := leat_core.live_channel(target, 'to');
+begin
+    if entry.id = queue.id then
+        raise exception 'to must be another channel than the queue: leave it out to recover into the queue' using errcode = 'LE003', column = 'to';
+    end if;
+    return entry;
 end
 $$;

@@ -14,8 +14,9 @@ import (
 
 // ErrorQueue is a queue in which messages wait that have failed in other queues, and that those have not kept.
 type ErrorQueue struct {
-	Name     string
-	Messages int64 // all its ready and delayed messages
+	Name         string
+	Messages     int64 // all its ready and delayed messages
+	NotForwarded int64 // those of them that no queue has forwarded
 
 	// These are empty unless a consumer has failed some of the messages. An expiry may be the end of a delay after all.
 	FailedIn []string // the queues in which consumers have failed them

@@ -195,6 +195,8 @@ class Broker(TypedDict):
 
 
 class CancelRequest(TypedDict):
+    dryRun: NotRequired[bool]
+    """whether to count the messages only, and change nothing"""
     routingKey: str
     """must not be empty"""
 
@@ -202,6 +204,8 @@ class CancelRequest(TypedDict):
 class CancelResult(TypedDict):
     cancelled: int
     """number of messages that were removed, including those that a circuit held; 0 if none was waiting"""
+    held: NotRequired[int]
+    """only in a dry run: those of them that circuits hold"""
     inFlight: NotRequired[int]
     """number of the key's messages that were left, because consumers have them; not counted by a transaction that also publishes to the queue"""
     warning: NotRequired[str]
@@ -424,8 +428,12 @@ class CloseCircuitRequest(TypedDict):
 
 
 class CloseCircuitsRequest(TypedDict):
+    allPages: NotRequired[bool]
+    """go on to the last circuit in this request"""
     cursor: NotRequired[str]
     """nextCursor of the previous page"""
+    dryRun: NotRequired[bool]
+    """whether to count the circuits and their messages only, and change nothing"""
     exceptSkipped: NotRequired[bool]
     """default true: the skipped dead letters stay; false recovers them too, although newer messages may have superseded them"""
     limit: NotRequired[int]
@@ -434,6 +442,8 @@ class CloseCircuitsRequest(TypedDict):
     """default true: the key's failed and held messages return to the queue, in order and before newer messages; false abandons them, as skipped dead letters"""
     renewTtl: NotRequired[bool]
     """held messages get the queue's messageTtl, if any, instead of the TTL that they have kept, so that none expires now; needs recover"""
+    routingKeys: NotRequired[list[str]]
+    """only the circuits of these keys"""
 
 
 class CloseCircuitsResult(TypedDict):
@@ -447,6 +457,8 @@ class CloseCircuitsResult(TypedDict):
     """messages that were recovered, and wait for their delivery"""
     nextCursor: NotRequired[str]
     """absent on the last page"""
+    nextExpiryAt: NotRequired[str]
+    """only in a dry run: when the TTL of the next held message ends"""
     remaining: int
     """dead letters that the keys of the closed circuits still have"""
     skipped: int
@@ -686,6 +698,18 @@ class DeadLettersFilter(TypedDict):
     """instead of routingKey: dead letters that have no routing key"""
 
 
+class DeadLettersPreview(TypedDict):
+    circuits: int
+    """circuits that block some of them"""
+    countedAt: str
+    """as filter.diedBefore, it keeps the command from selecting later dead letters"""
+    nextExpiryAt: NotRequired[str]
+    """when the TTL of the next message ends that those circuits hold"""
+    selected: int
+    skipped: int
+    """those that a FIFO key has gone on without, and that the command would take"""
+
+
 class DeletionEffect(TypedDict):
     detail: str
     """the consequence, as a sentence"""
@@ -873,6 +897,8 @@ class ErrorQueue(TypedDict):
     """a command of leat that returns the messages that consumers have failed; absent if they have only expired or overflowed"""
     messages: int
     """all its ready and delayed messages"""
+    notForwarded: NotRequired[int]
+    """those of messages that no queue has forwarded, such as ordinary publishes"""
     queue: str
 
 
@@ -1746,6 +1772,8 @@ class Overview(TypedDict):
     """all queues in which messages wait that consumers have failed in other queues, unless those expect LeatFailuresForwarded"""
     expected: NotRequired[list[Alert]]
     """findings that raise no alert, because expectedAlerts or expectedWait declares them normal"""
+    expectedErrorQueues: NotRequired[list[ErrorQueue]]
+    """the error queues that errorQueues leaves out, because their failures are expected"""
     inFlight: int
     lags: list[ReaderLag]
     """up to 10 replication points and mirrors that are behind, the oldest unread message first"""
@@ -1753,12 +1781,21 @@ class Overview(TypedDict):
     """the channels with a finding or with dead letters that the last applied configuration lists; applying it again resets settings that were changed by hand"""
     pausedSchedules: NotRequired[list[str]]
     """the names of all paused schedules"""
+    pauses: NotRequired[list[Pause]]
+    """all paused queues, replication points and schedules"""
     queues: int
     """number of queues"""
     ready: int
     """ready messages of all queues"""
     retrying: int
     """those of the delayed messages that have failed before, and wait for their next attempt"""
+
+
+class Pause(TypedDict):
+    kind: Literal["queue", "point", "schedule"]
+    name: str
+    """a point is named stream/point"""
+    reason: str
 
 
 class PendingArchive(TypedDict):
@@ -2289,6 +2326,8 @@ class Published(TypedDict):
 
 class PurgeDeadLettersRequest(TypedDict):
     all: NotRequired[bool]
+    dryRun: NotRequired[bool]
+    """whether to count the messages only, and change nothing"""
     filter: NotRequired[DeadLettersFilter]
     ids: NotRequired[list[int]]
 
@@ -2298,12 +2337,21 @@ class PurgeDeadLettersResult(TypedDict):
     """with ids: messages that stay as they were, and why"""
     position: int
     """position of the log; a query with this minPosition sees the change"""
+    preview: NotRequired[DeadLettersPreview]
+    """only in a dry run"""
     purged: int
     remaining: int
     """with filter or all: selected dead letters that stay"""
 
 
+class PurgeRequest(TypedDict):
+    dryRun: NotRequired[bool]
+    """whether to count the messages only, and change nothing"""
+
+
 class PurgeResult(TypedDict):
+    held: NotRequired[int]
+    """only in a dry run: those of them that circuits hold"""
     inFlight: NotRequired[int]
     """number of messages that were left, because consumers have them"""
     purged: int
@@ -2485,12 +2533,18 @@ Reconciliation = TypedDict(
 class RecoverRequest(TypedDict):
     all: NotRequired[bool]
     """recovers all dead letters, except those of keys whose circuit is not closed"""
+    closeCircuits: NotRequired[bool]
+    """close the circuits that block selected dead letters, which returns all failed and held messages of their keys to the queue, in order. With to, the selected ones go there first, and a circuit stays open if one of them stays"""
+    dryRun: NotRequired[bool]
+    """whether to count the messages only, and change nothing. The counts assume that each message finds a route and room, and may overtake"""
     filter: NotRequired[DeadLettersFilter]
     """recovers the dead letters that match, except those of keys whose circuit is not closed"""
     ids: NotRequired[list[int]]
     """dead letters to recover, even if the circuit of their key is not closed"""
     overtake: NotRequired[bool]
     """with ids: let a message pass earlier dead letters of its FIFO key, which its circuit may deliver after it; otherwise that fails with would_overtake"""
+    renewTtl: NotRequired[bool]
+    """with closeCircuits: held messages get the queue's messageTtl, if any, instead of the TTL that they have kept"""
     to: NotRequired[str]
     """channel where the dead letters become new messages; default: their own queue, where they keep their ids"""
     ttl: NotRequired[str]
@@ -2498,16 +2552,24 @@ class RecoverRequest(TypedDict):
 
 
 class RecoverResult(TypedDict):
+    byClosing: NotRequired[int]
+    """those of recovered that these circuits have returned to the queue, whether or not they were selected"""
     circuitOpen: int
     """with filter or all: dead letters that stay because the circuit of their key is not closed"""
+    closed: NotRequired[int]
+    """with closeCircuits: circuits that were closed"""
     errorQueues: NotRequired[list[str]]
     """only if nothing was recovered: the queues to which this queue has moved its dead letters, and where they still wait; without those that the user may not see"""
+    expired: NotRequired[int]
+    """messages of these circuits that have expired instead, because their TTL had ended"""
     failed: list[FailedMessage]
     """with ids: messages that stay as they were, and why"""
     kept: NotRequired[int]
     """with to, and filter or all: dead letters that stay because they would reach a queue that has forwarded them, and has kept them too"""
     position: int
     """position of the log; a query with this minPosition sees the change"""
+    preview: NotRequired[DeadLettersPreview]
+    """only in a dry run"""
     queueFull: NotRequired[int]
     """with filter or all: dead letters that stay because a queue that evicts has no room for them"""
     recovered: int
@@ -2709,6 +2771,19 @@ RepublishRequest = TypedDict(
 )
 
 
+class ResetPlan(TypedDict):
+    again: int
+    """messages that the readers would get once more"""
+    exact: bool
+    """false: a point with a filter or partitions would move by more than 10,000 offsets, so again and missed are upper bounds"""
+    messages: list[StreamMessage]
+    """the first five messages that they would get, as far as these are within 1,000 offsets of next"""
+    missed: int
+    """messages that they would never get, apart from those that are lost already"""
+    next: int
+    """where the point would be; for a group, the lowest offset of its partitions"""
+
+
 class Residue(TypedDict):
     channel: str
     kind: Literal["key", "offset", "producer", "seq", "schedule"]
@@ -2716,6 +2791,36 @@ class Residue(TypedDict):
     """the routing key, producer id, Stream-Seq value or schedule"""
     number: NotRequired[int]
     """the offset, or the id of the message that the schedule has published"""
+
+
+class RestoreRequest(TypedDict):
+    dryRun: NotRequired[bool]
+    """whether to count the messages only, and change nothing"""
+    events: NotRequired[list[int]]
+    """positions of message.purged events of the queue, or of a deleted one with its name"""
+    ids: NotRequired[list[int]]
+    """single messages, also expired ones"""
+    repeat: NotRequired[bool]
+    """also restore the messages that were restored or republished into the queue before, so that consumers may get them twice"""
+
+
+class RestoreResult(TypedDict):
+    circuitOpen: int
+    """those of restored that are now held as dead letters, because the circuit of their key is not closed; 0 in a dry run"""
+    full: NotRequired[Literal["wait", "reject"]]
+    """only in a dry run, if the messages exceed the queue's limit. wait: the queue evicts, so it takes only those that fit. reject: it takes all, and rejects publishes until consumers have made room"""
+    gone: int
+    """messages that are left out, because their payload has left the log"""
+    queueFull: int
+    """messages that are left out, because the queue evicts and has no room for them. Repeat the request when consumers have made room"""
+    restored: int
+    restoredBefore: int
+    """messages that were restored or republished into the queue before. Without repeat, they are left out"""
+    selected: int
+    superseded: int
+    """messages that are left out, because a later copy of them is selected too"""
+    waiting: int
+    """messages that are left out, because they or a copy of them are ready, delayed or in flight in the queue"""
 
 
 class Restored(TypedDict):
@@ -2754,6 +2859,8 @@ class Retry(TypedDict):
 
 
 class RetryNowRequest(TypedDict):
+    dryRun: NotRequired[bool]
+    """whether to count the messages only, and change nothing"""
     routingKey: NotRequired[str]
     """only messages with this routing key, which must not be empty; default: all"""
 
@@ -2798,6 +2905,8 @@ ReturnFilter = TypedDict(
 
 class ReturnRequest(TypedDict):
     all: NotRequired[bool]
+    dryRun: NotRequired[bool]
+    """whether to count the messages only, and change nothing. The counts assume that each message finds room"""
     filter: NotRequired[ReturnFilter]
     ids: NotRequired[list[int]]
     """their ids in the error queue"""

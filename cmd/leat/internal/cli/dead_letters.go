@@ -10,6 +10,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/literal"
@@ -234,8 +235,8 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		Short: "Recover dead letters to their queue, or redrive them to another channel",
 		Long: "Recover dead letters into their queue, with the same ids and before all newer messages of their\n" +
 			"routing key. With --to, they become new messages of another channel. Dead letters that you select by\n" +
-			"a filter or by --all stay dead letters while the circuit of their key is not closed. If you interrupt\n" +
-			"the command, recovered messages stay recovered, and you can run it again." + someLeftExitHelp +
+			"a filter or by --all stay dead letters while the circuit of their key is not closed, unless you pass\n" +
+			"--close-circuits. If you interrupt the command, recovered messages stay recovered, and you can run it again." + someLeftExitHelp +
 			"\nWith --to, it also means that some stay because the queue that has forwarded them has kept them too.",
 		Example: "  leat dead-letters recover orders --id 4711\n" +
 			"  leat dead-letters recover orders --reason retries_exhausted --after 2h\n" +
@@ -245,6 +246,9 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 	ttl := cmd.Flags().Duration("ttl", 0, "time from now after which the messages expire (default: what the queue says)")
 	to := cmd.Flags().String("to", "", "redrive to this channel instead of the queue")
 	overtake := cmd.Flags().Bool("overtake", false, "with --id: let a message pass earlier dead letters of its key, which its circuit may deliver after it")
+	closes := cmd.Flags().Bool("close-circuits", false, "close the circuits that block them, which recovers all failed and held messages of their keys")
+	renewTTL := cmd.Flags().Bool("renew-ttl", false, "with --close-circuits: give held messages the queue's TTL anew, or none, so that they do not expire now")
+	dryRun := cmd.Flags().Bool("dry-run", false, "only count what would be recovered if it found a route and room, and change nothing")
 	cmd.RunE = c.withBroker(func(c *call) error {
 		ids, filter, err := choice.toSelection(cmd)
 		if err != nil {
@@ -253,14 +257,19 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		if *ttl < 0 {
 			return usageErrorf(cmd, "--ttl must not be negative")
 		}
+		if *closes && len(idBatches(ids)) > 1 { // the first request would recover the messages of the later ones
+			return usageErrorf(cmd, "--close-circuits takes at most %d ids: select by --key or another filter", commands.MaxMessageIDs)
+		}
 		result, err := c.recoverDeadLetters(api.RecoverRequest{
 			IDs: ids, Filter: filter, All: choice.all, TTL: api.Duration(*ttl), To: flagIfSet(cmd, "to", to), Overtake: *overtake,
+			CloseCircuits: *closes, RenewTTL: *renewTTL, DryRun: *dryRun,
 		})
 		if err != nil {
 			return err
 		}
-		foundNone := result.Recovered+result.Remaining+result.CircuitOpen == 0 && ids == nil
+		foundNone := result.Recovered+result.Remaining+result.CircuitOpen+result.Closed == 0 && ids == nil
 		err = c.show(result, func(t *table) {
+			dryRunRow(t, *dryRun)
 			text := recoverySummary(&result)
 			if foundNone {
 				text += ": " + c.whyNoDeadLetter()
@@ -283,9 +292,22 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
+// dryRunRow says that the following rows are only a forecast.
+func dryRunRow(t *table, dryRun bool) {
+	if dryRun {
+		t.row("dry run: nothing has changed. The result would be:")
+	}
+}
+
 // recoverySummary counts the recovered messages, and the others by the reason why they stay.
 func recoverySummary(result *api.RecoverResult) string {
 	text := fmt.Sprintf("%d recovered", result.Recovered)
+	if result.Closed > 0 {
+		text += fmt.Sprintf(", %d of them by closing %s", result.ByClosing, pluralize(result.Closed, "circuit"))
+	}
+	if result.Expired > 0 {
+		text += fmt.Sprintf(", %d expired behind their circuits", result.Expired)
+	}
 	if result.CircuitOpen > 0 {
 		text += fmt.Sprintf(", %d left because their circuits are not closed", result.CircuitOpen)
 	}
@@ -332,8 +354,7 @@ func circuitAdvice(queue string, key *string, intoQueue bool) string {
 		text += "List the keys: leat circuit list --queue=" + literal.ShellWord(queue) + "\n"
 	}
 	if !intoQueue {
-		return text + "Close a circuit without recovering its messages, and then run this command again: " +
-			literal.ShellCommand("leat circuit close", []string{queue, *key}, "--recover=false")
+		return text + "To redrive them too, and then close their circuits, add --close-circuits."
 	}
 	return text + resumeAdvice(queue, *key)
 }

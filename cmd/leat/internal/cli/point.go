@@ -120,11 +120,15 @@ func pointResetCommand(c *cli) *cobra.Command {
 	}
 	start := addPointStartFlags(cmd, "")
 	cmd.Flags().BoolVar(&start.KeepAhead, "keep-ahead", false, "with --from earliest: move only the partitions that retention has overtaken")
+	dryRun := cmd.Flags().Bool("dry-run", false, "only count what the readers would get again or miss, and change nothing")
 	cmd.RunE = c.withBroker(func(c *call) error {
 		if start.From == "" {
 			return usageErrorf(cmd, "name the new offset: --from earliest, latest, an offset, or a time")
 		}
 		c.warnIfTrimmed(c.args[0], start.From)
+		if *dryRun {
+			return c.showResetPlan(*start)
+		}
 		point, err := c.broker.ResetPoint(c.ctx(), c.args[0], c.args[1], *start)
 		if err == nil && !c.machineReadable && start.From != "latest" && !start.KeepAhead {
 			fmt.Fprintln(c.errOut, "note:", projectorResetNote)
@@ -132,6 +136,19 @@ func pointResetCommand(c *cli) *cobra.Command {
 		return c.printPoint(&point, err)
 	})
 	return cmd
+}
+
+func (c *call) showResetPlan(start api.PointStart) error {
+	plan, err := c.broker.PlanReset(c.ctx(), c.args[0], c.args[1], start)
+	if err != nil {
+		return err
+	}
+	bound := ""
+	if !plan.Exact {
+		bound = "up to "
+	}
+	return c.printResult(plan, "the point would be at offset %d: its readers would get %s%s again, and miss %s%d",
+		plan.Next, bound, pluralize(plan.Again, "message"), bound, plan.Missed)
 }
 
 func pointDeleteCommand(c *cli) *cobra.Command {

@@ -32,13 +32,14 @@ func deadLettersReturnCommand(c *cli) *cobra.Command {
 	flags.Lookup("all").Usage = "all messages of the error queue"
 	from := flags.String("from", "", "only messages that failed in this queue")
 	to := flags.String("to", "", "move them to this queue, instead of the one in which they failed")
+	dryRun := flags.Bool("dry-run", false, "only count what would return if it found room, and change nothing")
 	rejectRepeatedOrEmpty(cmd, "from", "to")
 	cmd.RunE = c.withBroker(func(c *call) error {
 		ids, f, err := choice.toSelection(cmd)
 		if err != nil {
 			return err
 		}
-		request := api.ReturnRequest{IDs: ids, All: choice.all, To: flagIfSet(cmd, "to", to)}
+		request := api.ReturnRequest{IDs: ids, All: choice.all, To: flagIfSet(cmd, "to", to), DryRun: *dryRun}
 		if f != nil {
 			request.Filter = &api.ReturnFilter{
 				From: flagIfSet(cmd, "from", from), Reason: f.Reason, RoutingKey: f.RoutingKey, WithoutKey: f.WithoutKey,
@@ -92,6 +93,7 @@ func addReturnResult(total *api.ReturnResult, r api.ReturnResult) {
 
 func (c *call) showReturn(request *api.ReturnRequest, result *api.ReturnResult) error {
 	err := c.show(*result, func(t *table) {
+		dryRunRow(t, request.DryRun)
 		if result.Returned+result.Remaining == 0 && request.IDs == nil {
 			t.row("0 returned: " + c.whyNothingToReturn(request.Filter != nil))
 		} else {

@@ -1,0 +1,107 @@
+-- These functions count what a command would change. They lock no message, so a dry run delays nobody.
+
+-- Counts the dead letters of a queue, and those of them that a filter chooses, or message_ids if given. A standard queue has one
+-- row. A FIFO queue has rows for the given keys, or else for those with a chosen dead letter: one for each kind (see
+-- leat_core.dead_kind) and each value of expires, or one with the kind '' if the key has none. A target is only checked.
+--
+--   open         the circuit of the key is not closed
+--   expires      closing the circuit would let them expire, unless it renews their TTL
+--   ids          those of message_ids
+--   next_expiry  when the TTL of the next held one ends
+create function leat_core.count_dead(queue integer, filter leat.dead_filter, message_ids bigint[] default null, keys text[] default null,
+    target text default null)
+returns table (routing_key text, open boolean, kind text, expires boolean, size bigint, chosen bigint, ids bigint[], next_expiry timestamptz)
+language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
+#variable_conflict use_column
+declare
+    channel leat.channels := leat_core.hold_queue(queue);
+    now_    timestamptz := clock_timestamp();
+begin
+    if target is not null then
+        perform leat_core.redrive_target(channel, target);
+    end if;
+    if message_ids is not null then
+        filter.ids := leat_core.id_set(message_ids);
+    end if;
+    if channel.mode <> 'fifo' then
+        return query
+        select '', false, '', false, coalesce(sum(cardinality(r.ids)), 0), coalesce(sum(leat_core.count_chosen(r, filter)), 0)::bigint, null::bigint[],
+            null::timestamptz
+        from leat.queue_runs r
+        where r.channel_id = queue and r.state = $DEAD;
+        return;
+    elsif keys is null then
+        keys := array(select distinct r.routing_key from leat.queue_runs r where r.channel_id = queue and r.state = $DEAD and leat_core.count_chosen(r, filter) > 0);
+    end if;
+    return query
+    select k.key, coalesce(c.state <> 'closed', false), coalesce(d.kind, ''), coalesce(d.expires, false), coalesce(d.size, 0), coalesce(d.chosen, 0),
+        array(select distinct i from unnest(message_ids) i where d.ids @> i), d.next_expiry
+    from unnest(keys) k (key)
+    cross join lateral leat_core.peek_circuit(queue, k.key) c
+    left join lateral (
+        select r.kind, r.expires, sum(cardinality(r.ids)) as size, sum(r.chosen)::bigint as chosen,
+            range_agg(leat_core.id_set(r.ids)) filter (where message_ids is not null and r.chosen > 0) as ids,
+            min(r.expires_at) filter (where r.kind = 'held' and not r.expires) as next_expiry
+        from (
+            select r.ids, leat_core.count_chosen(r, filter) as chosen, leat_core.dead_kind(r, c) as kind,
+                coalesce(leat_core.expires_on_close(r.cause, now_), false) as expires, (r.cause ->> 'expiresAt')::timestamptz as expires_at
+            from leat.queue_runs r
+            where r.channel_id = queue and r.routing_key = k.key and r.state = $DEAD and r.fifo
+            offset 0
+        ) r
+        group by r.kind, r.expires
+    ) d on true
+    order by k.key;
+end
+$$;
+
+-- Counts the messages that leat_core.cancel_key would remove, or leat_core.purge_queue if key is null.
+create function leat_core.count_removable(queue integer, key text, out waiting bigint, out held bigint)
+language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
+declare
+    channel leat.channels := leat_core.hold_queue(queue);
+begin
+    if key is null then
+        waiting := (select coalesce(sum(cardinality(r.ids)), 0) from leat.queue_runs r where r.channel_id = queue and r.state <= $DELAYED);
+    else
+        waiting := (select coalesce(sum(r.size), 0) from leat_core.key_runs(channel, key, null, null) r);
+    end if;
+    held := 0;
+    if channel.mode = 'fifo' then
+        select coalesce(sum(d.size), 0) into held
+        from leat_core.count_dead(queue, null, keys => case when key is null then leat_core.blocked_keys(queue, '', null) else array[key] end) d
+        where d.open and d.kind = 'held';
+    end if;
+end
+$$;
+
+-- Returns the waiting runs that have messages with a key, and the number of these messages: all runs, or those that begin from low to high.
+-- The planner inlines this function.
+create function leat_core.key_runs(channel leat.channels, key text, low bigint, high bigint)
+returns table (tid tid, first_id bigint, last_id bigint, size integer)
+language sql stable as $$
+    with ranges as materialized (
+        select unnest(case when low is null then leat_core.mixed_ranges(channel.id, key) else int8multirange(int8range(low, high, '[]')) end) as ids
+    )
+    select r.*
+    from generate_series(case when channel.mode = 'fifo' then 9 else least(0, 9 - channel.max_priority) end, 9) k (rank)
+    cross join generate_series(0, 1) d (delayed)
+    cross join lateral (
+        select r.ctid, r.first_id, r.ids[cardinality(r.ids)], cardinality(r.ids)
+        from leat.queue_runs r
+        where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = d.delayed and r.routing_key = key
+          and r.rank = k.rank and r.first_id between coalesce(low, 0) and coalesce(high, 9223372036854775807)
+        offset 0
+    ) r
+    union all
+    select r.*
+    from leat_core.first_mixed_runs(channel.id) f
+    cross join ranges g
+    cross join lateral (
+        select r.ctid, r.first_id, r.ids[cardinality(r.ids)], cardinality(array_positions(r.keys, key))
+        from leat.queue_runs r
+        where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = f.delayed and r.routing_key is null
+          and r.rank = f.rank and r.first_id >= lower(g.ids) and r.first_id < coalesce(upper(g.ids), 9223372036854775807) and key = any (r.keys)
+        offset 0
+    ) r
+$$;
