@@ -15,6 +15,11 @@ test('a new channel appears in the list and in the graph', async ({ page, broker
   await dialog.getByRole('button', { name: 'Close' }).click()
   expect(await broker.api('GET', '/v1/channels/topo.orders')).toMatchObject({ mode: 'fifo', policy: { maxDeliveries: 3 } })
   await expect(page.getByRole('row', { name: /topo.orders FIFO queue/ })).toBeVisible()
+  await page.getByRole('button', { name: 'Declare a channel' }).click()
+  await dialog.getByLabel('Name').fill('topo.orders')
+  await expect(dialog).toContainText('The channel topo.orders exists.')
+  await expect(dialog.getByRole('button', { name: 'Declare a channel' })).toBeDisabled()
+  await page.keyboard.press('Escape')
   await expectAccessible(page)
 
   await broker.leat('link', 'declare', 'topo.events', 'topo.orders')

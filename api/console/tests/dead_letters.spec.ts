@@ -1,4 +1,4 @@
-import { eventually, expect, expectAccessible, expectFits, expectUncut, hold, laptop, phone, test } from './broker'
+import { eventually, expect, expectAccessible, expectFits, expectUncut, hold, laptop, phone, runCommand, test } from './broker'
 
 test('all that failed for the same reason: one, some, and the rest go back', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/bills', {})
@@ -119,9 +119,15 @@ test('a circuit holds back a routing key until somebody closes it', async ({ pag
   // The failed message is recovered, and the messages behind it follow in order.
   await page.getByRole('link', { name: 'no such street' }).click()
   await page.getByRole('button', { name: 'Recover all' }).click()
-  await expect(dialog).toContainText('all 3 dead letters')
+  await dialog.getByLabel('Target channel').fill('missing')
+  await expect(dialog.getByRole('alert')).toContainText('missing')
   await dialog.getByRole('button', { name: 'Recover all' }).click()
-  await expect(dialog).toContainText('3 dead letters recovered.')
+  await expect(dialog.getByRole('button', { name: 'Try again' })).toBeVisible()
+  expect((await broker.api('GET', '/v1/circuits?channel=shipments')).circuits).toHaveLength(1)
+  await dialog.getByLabel('Target channel').clear()
+  await expect(dialog).toContainText('all 3 dead letters')
+  await dialog.getByRole('button', { name: 'Try again' }).click()
+  await expect(dialog).toContainText('3 dead letters recovered. 1 circuit closed.')
   const { deliveries } = await broker.api('POST', '/v1/queues/shipments/poll', { max: 10 })
   expect(deliveries.map((d: { messageId: number }) => d.messageId)).toEqual(ann)
   expect((await broker.api('GET', '/v1/circuits?channel=shipments')).circuits).toEqual([])
@@ -154,7 +160,8 @@ test('the broker goes away in the middle of a recovery', async ({ page, own: bro
   const dialog = page.getByRole('dialog')
   await dialog.getByLabel('Target channel').fill('basin')
   await dialog.getByRole('button', { name: 'Recover all' }).click()
-  await expect(dialog.getByRole('progressbar')).toBeVisible()
+  await expect(dialog.getByRole('progressbar')).toHaveJSProperty('max', all)
+  await expect(dialog.getByRole('status')).toHaveText(/^\s*\d+,000 of 40,000$/)
   await broker.kill()
   await expect(dialog).toContainText(/The broker went away. Before, \d+,000 dead letters were recovered/)
   await broker.restart()
@@ -198,10 +205,10 @@ test('long reasons are shown whole, and Recover all takes only the dead letters 
   await page.goto('/dead-letters?channel=counted')
   await expectUncut(page)
 
-  const release = await hold(page, '**/v1/queues/counted/dead-letters/recover')
   await page.getByRole('button', { name: 'Recover all' }).click()
   const dialog = page.getByRole('dialog')
   await expect(dialog).toContainText('2 dead letters will be delivered again')
+  const release = await hold(page, '**/v1/queues/counted/dead-letters/recover')
   await dialog.getByRole('button', { name: 'Recover all' }).click()
   await broker.fail('counted', 1, failure)
   release()
@@ -213,20 +220,31 @@ test('a poll does not disable the button of a dialog that has shown its count', 
   await broker.api('PUT', '/v1/channels/polled', {})
   await broker.publish('polled', { routingKey: 'customer-4711', payload: { order: 1 } })
   await broker.fail('polled', 1, { action: 'deadLetter', reason: 'no VAT number' })
-  await page.clock.setFixedTime(new Date()) // so that the page's count is recent enough for the dialog
   await page.goto('/dead-letters?channel=polled')
-  const open = page.getByRole('button', { name: 'Recover all' })
   const dialog = page.getByRole('dialog')
   const confirm = dialog.getByRole('button', { name: 'Recover all' })
-  await open.click()
-  await expect(confirm).toBeEnabled()
-  await dialog.getByRole('button', { name: 'Cancel' }).click()
-  await open.click()
+  await page.getByRole('button', { name: 'Recover all' }).click()
   await expect(confirm).toBeEnabled()
 
-  const counts = '**/v1/dead-letters?*'
+  const counts = '**/v1/queues/polled/dead-letters/recover'
   const [, release] = await Promise.all([page.waitForRequest(counts), hold(page, counts)])
   await confirm.click()
   release()
   await expect(dialog).toContainText('1 dead letter recovered.')
+})
+
+test('more circuits than a list holds are counted, and closed by one request', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/tenants', { mode: 'fifo' })
+  await broker.publish('tenants', ...Array.from({ length: 3 }, (_, n) => ({ routingKey: `tenant-${n}`, payload: n })))
+  await broker.fail('tenants', 3, { action: 'deadLetter' })
+  await page.route('**/v1/circuits?*', (route) => route.fallback({ url: route.request().url().replace(/limit=\d+/, 'limit=1') }))
+  const commands: string[] = []
+  page.on('request', (request) => request.method() === 'POST' && !request.postDataJSON().dryRun && commands.push(request.url()))
+  await page.goto('/dead-letters?channel=tenants')
+  const dialog = page.getByRole('dialog')
+  await page.getByRole('button', { name: 'Close all' }).click()
+  await expect(dialog).toContainText('New messages of 3 routing keys')
+  await page.keyboard.press('Escape')
+  await runCommand(page, 'Recover all', 'Close the 3 circuits', '3 dead letters recovered. 3 circuits closed.')
+  expect(commands).toHaveLength(1)
 })

@@ -113,8 +113,8 @@ function dialogsOf({
     'queue_now Purge': { at: queue, button: 'Purge' },
     'queue_consumers Relieve': { at: queue, button: 'Release' },
 
-    'dead_letter_messages Recover': { at: letters, button: 'Recover all' },
-    'dead_letter_messages Purge': { at: letters, button: 'Purge all' },
+    'dead_letter_commands Recover': { at: letters, button: 'Recover all' },
+    'dead_letter_commands Purge': { at: letters, button: 'Purge all' },
     'circuits_close Close': { at: '/channels/orders', button: 'Close all' },
     'circuits Open': { at: '/channels/orders', button: 'Open a circuit' },
     'return ReturnAll': { at: '/channels/errors?tab=messages', button: 'Return all' },
@@ -167,7 +167,7 @@ function dialogsOf({
 
     'stream_points Create': { at: points, button: 'Create' },
     'stream_points Skip': { at: points, button: 'Skip' },
-    'stream_points Move': { at: points, button: 'Reset' },
+    'point_reset Reset': { at: points, button: 'Reset' },
     'point_wait PointWait': {
       at: points,
       button: 'Expected wait',
@@ -336,6 +336,7 @@ test('a running command keeps its dialog, and the next one begins with the form'
   await page.goto('/channels/escapes')
   const dialog = page.getByRole('dialog')
   await page.getByRole('button', { name: 'Purge' }).click()
+  await expect(dialog).toContainText('now 1.')
   const release = await hold(page, '**/purge')
   await dialog.getByRole('button', { name: 'Purge' }).click()
   for (let presses = 0; presses < 3; presses++) {
@@ -347,5 +348,5 @@ test('a running command keeps its dialog, and the next one begins with the form'
   await page.keyboard.press('Escape')
   await broker.publish('escapes', { payload: 2 }, { payload: 3 })
   await page.getByRole('button', { name: 'Purge' }).click()
-  await expect(dialog).toContainText('2 ready')
+  await expect(dialog).toContainText('now 2.')
 })

@@ -1,3 +1,4 @@
+import { readFile } from 'node:fs/promises'
 import type { Page } from '@playwright/test'
 import { type Broker, expect, expectAccessible, expectFits, laptop, phone, runCommand, test } from './broker'
 
@@ -90,6 +91,7 @@ test('an error queue lists where its messages failed, and returns them', async (
   const dialog = page.getByRole('dialog')
   await page.getByRole('button', { name: 'Return all' }).click()
   await dialog.getByLabel('Only those that failed in').fill('all.mails')
+  await expect(dialog).toContainText('1 message will be returned to all.mails.')
   await dialog.getByRole('button', { name: 'Return all' }).click()
   await expect(dialog).toContainText('1 message returned to all.mails.')
   expect(await readyIn(broker, 'all.errors')).toBe(4)
@@ -97,7 +99,7 @@ test('an error queue lists where its messages failed, and returns them', async (
   await page.setViewportSize(phone)
   await expectFits(page) // the list, with its reasons
   await page.goto('/channels/all.errors')
-  await runCommand(page, 'Return all', '4 ready messages', '2 messages returned: 1 to all.billing, 1 to all.parcels.')
+  await runCommand(page, 'Return all', '2 messages will be returned', '2 messages returned: 1 to all.billing, 1 to all.parcels.')
   const staying = dialog.getByRole('table', { name: 'Messages that stay' })
   await expect(staying.locator('[data-label=Staying]')).toHaveText(['1', '1'])
   await expect(staying.getByRole('row', { name: /all.keeps/ })).toContainText('recover')
@@ -181,6 +183,7 @@ test('a user who may not read the error queue sees the failure, but not where it
 
 test('the overview and the dead letters name an error queue, and advise no consumer', async ({ page, own: broker }) => {
   await declare(broker, { errors: {}, mails: movesTo('errors') })
+  await broker.publish('errors', ...Array.from({ length: 60 }, () => ({ payload: 'ordinary' })))
   await failIn(broker, 'mails', 'no such mailbox')
   await failIn(broker, 'mails', 'no such mailbox')
   const row = page.getByRole('table', { name: /Channels in trouble/ }).getByRole('row', { name: /^errors/ })
@@ -192,7 +195,11 @@ test('the overview and the dead letters name an error queue, and advise no consu
   await expect(listed.getByRole('cell')).toHaveText(['errors', '2'])
   await expectAccessible(page)
   await listed.getByRole('link').click()
-  await expect(page.getByRole('table')).toContainText('no such mailbox')
+  const [download] = await Promise.all([
+    page.waitForEvent('download'),
+    page.getByRole('button', { name: 'Download CSV' }).click(),
+  ])
+  expect(await readFile(await download.path(), 'utf8')).toContain('no such mailbox')
 
   await broker.age('3 hours')
   await page.goto(broker.url)

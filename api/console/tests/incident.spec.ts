@@ -31,6 +31,7 @@ test('an outage shows on the overview, and ends with Retry now', async ({ page, 
   const dialog = page.getByRole('dialog')
   await page.getByRole('button', { name: 'Retry now' }).click()
   await dialog.getByLabel('Routing key').fill('ann')
+  await expect(dialog).toContainText('4 messages wait for a retry')
   await dialog.getByRole('button', { name: 'Retry now' }).click()
   await expect(dialog).toContainText('4 messages are due now.')
   await dialog.getByRole('button', { name: 'Close' }).click()

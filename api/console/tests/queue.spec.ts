@@ -41,8 +41,8 @@ test('a queue now: what it holds, who works on it, and the commands', async ({ p
   await page.getByRole('button', { name: 'Close', exact: true }).click()
 
   await page.getByRole('button', { name: 'Purge' }).click()
-  await expect(page.getByRole('dialog')).toContainText('2 ready and 0 delayed')
-  await expect(page.getByRole('dialog')).toContainText('1 message in flight and 1 dead letter stay.')
+  await expect(page.getByRole('dialog')).toContainText('ready and delayed messages: now 2.')
+  await expect(page.getByRole('dialog')).toContainText('1 message in flight and the dead letters stay.')
   await page.getByRole('dialog').getByRole('button', { name: 'Purge' }).click()
   await expect(page.getByText('2 messages left the queue.')).toBeVisible()
   expect((await broker.api('GET', '/v1/channels/now.orders')).counts).toMatchObject({ ready: 0, inFlight: 1, dead: 1 })

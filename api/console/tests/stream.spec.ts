@@ -263,19 +263,17 @@ test('a replication point is made, paused, moved with a look at the effect, and 
 
   await command('Reset', 'The point is at offset 10 now.', async () => {
     await dialog.getByLabel('To').selectOption('the end')
-    // The count may be an upper bound ("up to"), because the group's empty partitions are at later offsets than the
-    // others.
-    await expect(dialog.getByText(/^The readers miss (up to )?60 messages\.$/)).toBeVisible()
+    await expect(dialog.getByText('The readers miss 60 messages.')).toBeVisible()
     await dialog.getByLabel('To').selectOption('an offset')
     await dialog.getByRole('spinbutton', { name: 'Offset' }).fill('10')
-    await expect(dialog.getByText(/^The readers get 30 (to 90 )?messages again\.$/)).toBeVisible()
+    await expect(dialog.getByText('The readers get 30 messages again.')).toBeVisible()
     await expect(dialog.getByText('{"n":10}')).toBeVisible()
     await expectAccessible(page)
   })
   expect((await broker.api('GET', path)).next).toBe(10)
   await command('Reset', 'The point is at offset 100 now.', async () => {
     await dialog.getByLabel('To').selectOption('the end')
-    await expect(dialog.getByText(/^The readers miss (up to )?90 messages\.$/)).toBeVisible()
+    await expect(dialog.getByText('The readers miss 90 messages.')).toBeVisible()
     await expect(dialog.getByRole('button', { name: 'Reset', exact: true })).toBeEnabled() // the cached preview has been renewed
     await publish(broker, 'points', 100, 105) // after the preview, so the readers get them
   })
@@ -402,4 +400,15 @@ test('a rewind says that a projector needs more than that', async ({ page, broke
   await expect(dialog).toContainText("delete from leat_offsets where stream = 'rewound' and point = 'revenue'")
   await dialog.getByRole('combobox').selectOption('the end')
   await expect(dialog).not.toContainText('projector')
+})
+
+test('a reset counts only the messages that pass the filter', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/tenths', { kind: 'stream' })
+  await broker.publish('tenths', ...Array.from({ length: 100 }, (_, n) => ({ routingKey: `k${n % 10}`, payload: n })))
+  await broker.api('PUT', '/v1/streams/tenths/points/threes', { from: 'latest', match: { type: 'exact', pattern: 'k3' } })
+  await page.goto('/channels/tenths?tab=points&point=threes')
+  await page.getByRole('button', { name: 'Reset' }).click()
+  const dialog = page.getByRole('dialog')
+  await expect(dialog).toContainText('The readers get 10 messages again.')
+  await expect(dialog.locator('td:first-child')).toHaveText(['3', '13', '23', '33', '43'])
 })

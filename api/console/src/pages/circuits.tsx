@@ -12,7 +12,7 @@ import { Close } from './circuits_close'
 
 type Circuit = Schemas['KeyCircuit']
 
-export const useCircuits = (channel?: string, routingKey?: string, asOf?: string) =>
+const useCircuits = (channel?: string, routingKey?: string, asOf?: string) =>
   useGet('/v1/circuits', { query: { channel, routingKey, asOf, limit: 1000 } }, { every: asOf ? 0 : 10 })
 
 const keyOf = ({ channel, routingKey }: Circuit) => JSON.stringify([channel, routingKey])
@@ -32,13 +32,7 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
         <>
           <Close allowed={selects} circuits={selected} done={clear} />
           {channel && routingKey === undefined && (
-            <Close
-              allowed={selects}
-              allOf={channel}
-              circuits={circuits.data?.circuits ?? []}
-              partial={!!circuits.data?.nextCursor}
-              done={clear}
-            />
+            <Close allowed={selects} allOf={channel} circuits={circuits.data?.circuits ?? []} done={clear} />
           )}
           <Open queue={channel} routingKey={routingKey} />
         </>

@@ -1,33 +1,26 @@
-import { call, type Schemas } from '../api'
-import { count, many } from '../format'
-import { Command } from '../ui/command'
-import { Note } from '../ui/page'
+import { call, type Refusal, type Schemas } from '../api'
+import { many } from '../format'
+import { Command, Field, interruption } from '../ui/command'
+import type { Form } from '../ui/form'
+import { Note, Response } from '../ui/page'
+import { useDryRun } from '../ui/preview'
+import { Progress, Total, totalOf } from '../ui/progress'
 import { Ago } from '../ui/value'
 
 type Circuit = Schemas['KeyCircuit']
-type Closing = Schemas['CloseCircuitRequest']
-type Closed = Omit<Schemas['CloseCircuitsResult'], 'nextCursor'>
-type Counts = Omit<Closed, 'warning'>
-
-/** The request for a dialog with Expiries. Skipped dead letters stay, so that an old message cannot overwrite a newer one. */
-export const closingOf = (recover: boolean, shown: FormData): Closing =>
-  recover ? { renewTtl: shown.has('renewTtl') } : { recover }
-
-export const closeCircuit = ({ channel, routingKey }: Circuit, body: Closing, signal: AbortSignal) =>
-  call('post', '/v1/queues/{name}/circuits/close', { path: { name: channel }, query: { routingKey }, body }, { signal })
-
-/** Adds up one kind of dead letters behind circuits. */
-export const totalOf = (circuits: Circuit[], kind: 'failed' | 'held' | 'skipped' | 'heldExpired'): number =>
-  circuits.reduce((sum, { counts }) => sum + (counts?.[kind] ?? 0), 0)
-
-/** The dead letters that closing circuits brings back, unless they expire. */
-export const blockedBy = (circuits: Circuit[]): number => totalOf(circuits, 'failed') + totalOf(circuits, 'held')
+type Closed = Schemas['CloseCircuitsResult']
 
 /** Says which held messages would expire on their return, and offers to keep them. */
-export function Expiries({ of: circuits, partial }: { of: Circuit[]; partial?: boolean }) {
-  const expired = totalOf(circuits, 'heldExpired')
-  const [next] = circuits.flatMap(({ counts }) => counts?.nextExpiryAt ?? []).sort()
-  if (expired === 0 && !next && !partial) {
+export function Expiries({
+  expired = 0,
+  next,
+  renew,
+}: {
+  expired?: number
+  next?: string
+  renew: ReturnType<Form<object>['box']>
+}) {
+  if (expired === 0 && !next && !renew.checked) {
     return null
   }
   return (
@@ -42,46 +35,40 @@ export function Expiries({ of: circuits, partial }: { of: Circuit[]; partial?: b
         A message that returns after its TTL expires instead of being delivered.
       </p>
       <label>
-        <input type="checkbox" name="renewTtl" /> Renew the TTLs, so that none expires now
+        <input type="checkbox" {...renew} /> Renew the TTLs, so that none expires now
       </label>
     </Note>
   )
 }
 
-async function* closeEach(circuits: Circuit[], body: Closing, signal: AbortSignal): AsyncGenerator<Partial<Closed>> {
-  for (const circuit of circuits) {
-    const result = await closeCircuit(circuit, body, signal)
-    yield { ...result, closed: result.changed ? 1 : 0 }
-  }
-}
-
-async function* closeAll(name: string, body: Closing, signal: AbortSignal): AsyncGenerator<Closed> {
-  let cursor: string | undefined
-  do {
-    const page = await call(
-      'post',
-      '/v1/queues/{name}/circuits/close-all',
-      { path: { name }, body: { ...body, cursor } },
-      { signal },
-    )
-    yield page
-    cursor = page.nextCursor
-  } while (cursor)
-}
-
 interface CloseProps {
   allowed: boolean
   circuits: Circuit[]
-  /** The queue, if all of its circuits are to be closed. */
+  /** The queue, if all of its circuits are to be closed, also those that are not listed. */
   allOf?: string
-  /** Whether that queue has more circuits than are listed. */
-  partial?: boolean
   done: () => void
 }
 
-/** Closes the selected circuits, or all of a queue. */
-export function Close({ allowed, circuits, allOf, partial, done }: CloseProps) {
-  const skipped = totalOf(circuits, 'skipped')
+interface Fields {
+  queue: string
+  recover: boolean
+  renewTtl: boolean
+}
+
+const route = '/v1/queues/{name}/circuits/close-all'
+
+function requestOf({ circuits, allOf }: CloseProps, { queue, recover, renewTtl }: Fields) {
+  const routingKeys = circuits.filter(({ channel }) => channel === queue).map(({ routingKey }) => routingKey)
+  return {
+    path: { name: queue },
+    body: { ...(allOf ? { allPages: true } : { routingKeys }), recover, renewTtl: recover && renewTtl },
+  }
+}
+
+/** Closes the selected circuits of a queue, or all of them. */
+export function Close(props: CloseProps) {
+  const { allowed, circuits, allOf, done } = props
+  const queues = [...new Set(circuits.map(({ channel }) => channel))]
   const some = circuits.length === 1 ? 'a circuit' : `${circuits.length} circuits`
   return (
     <Command
@@ -90,51 +77,75 @@ export function Close({ allowed, circuits, allOf, partial, done }: CloseProps) {
       title={allOf ? `Close all circuits of ${allOf}` : `Close ${some}`}
       disabled={circuits.length === 0}
       stoppable
-      fields={{ recover: true }}
-      run={async ({ values: { recover }, progress, signal, shown }) => {
-        const body = closingOf(recover, shown)
-        const sum: Counts = { closed: 0, busy: 0, messages: 0, expired: 0, skipped: 0, remaining: 0 }
-        let warning: string | undefined
-        for await (const part of allOf ? closeAll(allOf, body, signal) : closeEach(circuits, body, signal)) {
-          for (const field of Object.keys(sum) as (keyof Counts)[]) {
-            sum[field] += part[field] ?? 0
-          }
-          warning ??= part.warning
-          progress(`${many(sum.closed, 'circuit')} closed`)
+      fields={{ queue: allOf ?? queues[0] ?? '', recover: true, renewTtl: false }}
+      run={async ({ values, progress, signal, shown }) => {
+        let closed = 0
+        const step = (soFar: Closed) => {
+          closed = soFar.closed
+          progress(<Progress done={closed} all={totalOf(shown)} />)
         }
-        done()
-        return resultOf({ ...sum, warning })
+        try {
+          const result = await call('post', route, requestOf(props, values), { signal, step })
+          if (queues.length <= 1) {
+            done()
+          }
+          return resultOf(result)
+        } catch (fault) {
+          throw interruption(fault as Refusal, signal, `${many(closed, 'circuit was', 'circuits were')} closed`, 'as they were')
+        }
       }}
     >
-      {({ values: { recover }, box }) => (
+      {({ values, field, box }) => (
         <>
-          <p>
-            New messages of {partial && 'more than '}
-            {many(circuits.length, 'routing key')} will be delivered again.
-            {allOf && ' This includes circuits that were opened by hand.'}
-            {partial && ` The numbers below cover only the first ${count(circuits.length)}.`}
-          </p>
+          {queues.length > 1 && (
+            <Field name="Queue" hint="This closes the circuits of one queue. The others stay selected.">
+              <select {...field('queue')}>
+                {queues.map((name) => (
+                  <option key={name}>{name}</option>
+                ))}
+              </select>
+            </Field>
+          )}
           {circuits.some(({ probeAt }) => probeAt) && (
             <p>Waiting is usually enough: a circuit closes by itself when its next probe succeeds.</p>
           )}
           <label>
-            <input type="checkbox" {...box('recover')} /> Recover the {many(blockedBy(circuits), 'dead letter')} behind them
-            first, in order
+            <input type="checkbox" {...box('recover')} /> Recover the dead letters behind them first, in order
           </label>
-          {skipped > 0 && (
-            <p>
-              {many(skipped, 'skipped dead letter stays', 'skipped dead letters stay')}, because newer messages may have replaced
-              them.
-            </p>
-          )}
-          {recover ? (
-            <Expiries of={circuits} partial={partial} />
-          ) : (
-            <Note kind="warn">Newer messages will overtake the dead letters.</Note>
-          )}
+          <Preview of={requestOf(props, values)} renew={box('renewTtl')} />
         </>
       )}
     </Command>
+  )
+}
+
+function Preview({ of: request, renew }: { of: ReturnType<typeof requestOf>; renew: ReturnType<Form<object>['box']> }) {
+  return (
+    <Response of={useDryRun(route, request)}>
+      {({ closed, messages, expired, remaining, nextExpiryAt }) => (
+        <>
+          <Total of={closed} />
+          <p>
+            New messages of <strong>{many(closed, 'routing key')}</strong> will be delivered again
+            {request.body.recover && `, after ${many(messages, 'recovered dead letter')}`}.
+            {'allPages' in request.body && ' This includes circuits that were opened by hand.'}
+          </p>
+          {request.body.recover ? (
+            <>
+              {remaining > 0 && (
+                <p>
+                  {many(remaining, 'skipped dead letter stays', 'skipped dead letters stay')}, because newer messages may have
+                  replaced them.
+                </p>
+              )}
+              <Expiries expired={expired} next={nextExpiryAt} renew={renew} />
+            </>
+          ) : (
+            <Note kind="warn">Newer messages will overtake {many(remaining, 'dead letter')}.</Note>
+          )}
+        </>
+      )}
+    </Response>
   )
 }
 

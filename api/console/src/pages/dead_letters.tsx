@@ -9,7 +9,8 @@ import { Past } from '../ui/past'
 import { Facts, Table } from '../ui/table'
 import { Ago, ChannelLink, KeyName, Trace, Why } from '../ui/value'
 import { Circuits } from './circuits'
-import { type Chosen, Messages, most, Total } from './dead_letter_messages'
+import type { Chosen } from './dead_letter_commands'
+import { Messages, most, Total } from './dead_letter_messages'
 
 const names = ['channel', 'reason', 'detail', 'errorClass', 'routingKey'] as const
 
@@ -68,8 +69,13 @@ function DeadLetters() {
       {!asOf && !circuits && (
         <Response of={groups}>{(data) => <Groups of={data} chosen={chosen} byClass={by === 'errorClass'} />}</Response>
       )}
+      {!channel && !circuits && !!groups.data?.messages && (
+        <p class="quiet">Choose a group to list its dead letters, to recover or purge them, or for Download CSV.</p>
+      )}
       {!asOf && !circuits && <InErrorQueues of={groups.data?.errorQueues} />}
-      {channel && !circuits && <Messages key={query.toString()} queue={channel} chosen={chosen} counted={input} />}
+      {channel && !circuits && (
+        <Messages key={query.toString()} queue={channel} chosen={chosen} none={groups.data?.messages === 0} />
+      )}
       {(channel || circuits) && <Circuits channel={channel} routingKey={routingKey} />}
       {!channel && <OwnChannelsOnly />}
     </Page>
@@ -113,7 +119,7 @@ function InErrorQueues({ of = [] }: { of?: Schemas['ErrorQueue'][] }) {
   return of.length === 0 ? null : (
     <Section title="Error queues">
       <Table stacked label="Queues with messages that have failed elsewhere" head={['Queue', '#Messages']} empty="">
-        {of.map(({ queue, messages }) => (
+        {of.map(({ queue, messages, notForwarded = 0 }) => (
           <tr key={queue}>
             <td class="lead">
               <Link href={messagesPath(queue)} class="name">
@@ -121,7 +127,7 @@ function InErrorQueues({ of = [] }: { of?: Schemas['ErrorQueue'][] }) {
               </Link>
             </td>
             <td data-label="Messages" class="number">
-              {count(messages)}
+              {count(messages - notForwarded)}
             </td>
           </tr>
         ))}

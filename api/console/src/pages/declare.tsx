@@ -53,7 +53,7 @@ export function Declare() {
             <summary>Settings</summary>
             <PolicyFields of={{ kind: kinds[kind]?.kind, mode: kinds[kind]?.mode }} field={field} />
           </details>
-          {name && <Plan of={{ channels: { [name]: specOf(kind, changes) } }} />}
+          {name && <Plan creates of={{ channels: { [name]: specOf(kind, changes) } }} />}
         </>
       )}
     </Command>

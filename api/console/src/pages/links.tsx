@@ -238,7 +238,7 @@ function LinkFields({ values, set, field }: Form<typeof newLink>) {
         )}
         <RewriteKey value={values.rewriteKey} onChange={(rewriteKey) => set({ rewriteKey })} />
       </div>
-      {values.from && values.to && <Plan of={{ links: [specOf(values, type)] }} />}
+      {values.from && values.to && <Plan creates of={{ links: [specOf(values, type)] }} />}
     </>
   )
 }

@@ -1,10 +1,11 @@
-import { call, type Schemas } from '../api'
+import { Link } from 'wouter-preact'
+import { address, call, type Schemas } from '../api'
 import { moment } from '../format'
 import { useRights } from '../rights'
 import { Command, Field } from '../ui/command'
 import { Overtaken } from '../ui/dialog'
 import { Note } from '../ui/page'
-import { Purge, Recover } from './dead_letter_messages'
+import { Purge, Recover } from './dead_letter_commands'
 import { Correct } from './message_correct'
 import { Restore } from './restore'
 import { MoveOne, ReturnOne } from './return'
@@ -14,35 +15,25 @@ type Member = Schemas['LineageMessage']
 
 /** What can be done with a message in its present state. member is its entry in the lineage, and parent that of its source. */
 export function Commands({ of, member, parent, erased }: { of: Message; member?: Member; parent?: Member; erased: boolean }) {
-  const { channel, routingKey } = of
+  const { channel } = of
   const waits = of.state === 'delayed' || of.state === 'ready'
   // If the user may not read the source, only the broker knows whether the message can return.
   const inErrorQueue =
     member?.cause === 'deadLetter' && (!parent || ['failed', 'returned'].includes(parent.forwarded?.outcome ?? ''))
-  const letter = {
-    queue: channel,
-    chosen: {},
-    counted: { query: { channel, routingKey } },
-    picked: [of],
-    done: () => {},
-  }
+  const ids = [of.messageId]
   return (
     <>
       {of.state === 'dead' && (
         <>
-          <Recover label="Recover" {...letter} />
+          <Recover label="Recover" queue={channel} ids={ids} />
           <Correct of={of} />
-          <Purge label="Purge" {...letter} />
+          <Purge label="Purge" queue={channel} ids={ids} />
         </>
       )}
       <ReturnOne of={of} source={parent?.channel} over={!inErrorQueue || of.state !== 'ready'} />
       <MoveOne of={of} />
-      <Restore
-        label="Restore"
-        over={erased || !['purged', 'expired', 'discarded'].includes(of.state)}
-        queue={channel}
-        ids={() => [[of.messageId]]}
-      />
+      <Restore label="Restore" over={erased || !['purged', 'expired'].includes(of.state)} queue={channel} of={{ ids }} />
+      {of.state === 'discarded' && <Recall of={of} />}
       <TakeAway of={of} over={of.state !== 'inFlight'} />
       <DeliverNow of={of} over={of.state !== 'delayed'} />
       <Change of={of} over={!waits} />
@@ -64,6 +55,13 @@ const loadOf = (of: Message) => (signal: AbortSignal) =>
 
 const patch = (of: Message, body: Schemas['MessagePatch']) =>
   call('patch', '/v1/queues/{name}/messages/{id}', { path: pathOf(of), body })
+
+/** A message that a consumer has finished with comes back by a recall, which may need a choice in a FIFO queue. */
+function Recall({ of: { channel, messageId } }: { of: Message }) {
+  const may = useRights()
+  const query = { source: channel, target: channel, ids: messageId }
+  return may('recover', channel) && <Link href={address('/republish', { query })}>Recall</Link>
+}
 
 function DeliverNow({ of, over }: Props) {
   const may = useRights()

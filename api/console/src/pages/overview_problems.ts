@@ -118,8 +118,9 @@ const paused: Wording = {
 }
 
 /** A consumer would not help an error queue: what it acks can no longer be returned. */
-const asErrorQueue = ({ messages }: Schemas['ErrorQueue']): Wording => ({
-  problem: () => `Error queue with ${many(messages, 'message')}`,
+const asErrorQueue = ({ messages, notForwarded = 0 }: Schemas['ErrorQueue']): Wording => ({
+  problem: () =>
+    `Error queue with ${many(messages - notForwarded, 'message')}${notForwarded > 0 ? ', beside ordinary ones' : ''}`,
   action: 'Review failures',
   path: messagesPath,
 })

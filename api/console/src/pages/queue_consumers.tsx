@@ -142,8 +142,9 @@ function Relieve({ of, verb }: { of: Consumer; verb: 'release' | 'disconnect' })
       {({ values: { chosen }, field }) => (
         <>
           <p>
-            It holds {many(inFlight ?? 0, 'message')} now. They go back to the queue, and the attempts do not count. A handler
-            that cannot be cancelled may still finish its message.
+            It holds {many((chosen ? connections.find(({ client }) => client === chosen) : of)?.inFlight ?? 0, 'message')} now.
+            They go back to the queue, and the attempts do not count. A handler that cannot be cancelled may still finish its
+            message.
           </p>
           <p>
             {release

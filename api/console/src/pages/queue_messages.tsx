@@ -2,6 +2,7 @@ import { useSearchParams } from 'wouter-preact'
 import type { Schemas } from '../api'
 import { count } from '../format'
 import { useGet } from '../live'
+import { Download } from '../ui/download'
 import { Filter, Filters } from '../ui/filters'
 import { ErrorQueues } from '../ui/forwarded'
 import { Response } from '../ui/page'
@@ -9,7 +10,7 @@ import { useTime } from '../ui/past'
 import { Beginning } from '../ui/payload'
 import { Table } from '../ui/table'
 import { Ago, ChannelLink, DeadKind, hasWaited, KeyName, MessageLink, State, Why } from '../ui/value'
-import { failedElsewhere, MoveAll, ReturnAll } from './return'
+import { failedElsewhere, MoveAll, ReturnAll, useHoldsFailures } from './return'
 
 const states = { ready: 'Ready', delayed: 'Delayed', inFlight: 'In flight', dead: 'Dead letters' } as const
 
@@ -24,8 +25,9 @@ export default function QueueMessages({ channel }: { channel: Schemas['Channel']
   // Omit an empty key, because the API would filter on the empty routing key.
   const filter = { asOf, state, consumer, routingKey: query.get('key') || undefined, cursor, limit: 50, payloadLimit: 300 }
   const page = useGet('/v1/queues/{name}/messages', { path: { name }, query: filter }, { every: asOf || cursor ? 0 : 5 })
+  const holdsFailures = useHoldsFailures(channel) || page.data?.messages.some(failedElsewhere)
   // These commands take the whole queue, so beside a filter they would do more than the list suggests.
-  const returnable = !filter.routingKey && page.data?.messages.some(failedElsewhere)
+  const returnable = !filter.routingKey && holdsFailures
   return (
     <>
       <Filters>
@@ -41,6 +43,11 @@ export default function QueueMessages({ channel }: { channel: Schemas['Channel']
         {state === 'inFlight' && !asOf && <Filter name="consumer" type="search" label="Consumer" />}
       </Filters>
       <div class="actions">
+        <Download
+          name={`messages-${name}`}
+          route="/v1/queues/{name}/messages"
+          input={{ path: { name }, query: { ...filter, cursor: undefined, limit: undefined, payloadLimit: undefined } }}
+        />
         <ReturnAll of={channel} over={!returnable} />
         <MoveAll of={channel} over={!!filter.routingKey || (!!state && state !== 'ready')} />
       </div>

@@ -10,10 +10,10 @@ import { Empty } from '../ui/listing'
 import { Note, Response, Section } from '../ui/page'
 import { SpanChoice, useTime } from '../ui/past'
 import { Pause } from '../ui/pause'
+import { useDryRun } from '../ui/preview'
 import { Table } from '../ui/table'
 import { Ago, Card, channelPath, KeyName, MessageLink, UndoLink, Why } from '../ui/value'
-import { Circuits, useCircuits } from './circuits'
-import { totalOf } from './circuits_close'
+import { Circuits } from './circuits'
 import { Consumers } from './queue_consumers'
 import { ReturnAll, useHoldsFailures } from './return'
 
@@ -160,12 +160,9 @@ function RetryNow({ of: { name, counts } }: { of: Schemas['Channel'] }) {
         )
       }}
     >
-      {({ current: { counts, policy }, field }) => (
+      {({ current: { policy }, values, field }) => (
         <>
-          <p>
-            <strong>{many(counts?.retrying ?? 0, 'message waits', 'messages wait')}</strong> for a retry. This ends their backoff.
-            Delayed and snoozed messages and dead letters stay as they are.
-          </p>
+          <Retrying queue={name} routingKey={values.routingKey} />
           <p>The messages keep their count of attempts, so fix the cause first: another failure uses up one more.</p>
           {policy?.paused && <Note kind="warn">The queue is paused, and delivers nothing until you resume it.</Note>}
           <Field name="Routing key" hint="Leave it empty to retry the messages of all keys.">
@@ -174,6 +171,20 @@ function RetryNow({ of: { name, counts } }: { of: Schemas['Channel'] }) {
         </>
       )}
     </Command>
+  )
+}
+
+function Retrying({ queue, routingKey }: { queue: string; routingKey: string }) {
+  const body = { routingKey: routingKey || undefined }
+  return (
+    <Response of={useDryRun('/v1/queues/{name}/retry', { path: { name: queue }, body })}>
+      {({ retried }) => (
+        <p>
+          <strong>{many(retried, 'message waits', 'messages wait')}</strong> for a retry. This ends their backoff. Delayed and
+          snoozed messages and dead letters stay as they are.
+        </p>
+      )}
+    </Response>
   )
 }
 
@@ -194,7 +205,7 @@ function CancelKey({ queue }: { queue: string }) {
         return cancelled > 0 || warning ? (
           withWarning(
             <>
-              {many(cancelled, 'message')} left the queue. <UndoLink queue={queue} reason="cancelled" />
+              {many(cancelled, 'message')} left the queue. <UndoLink queue={queue} reason="cancelled" messages={cancelled} />
             </>,
             warning,
           )
@@ -212,7 +223,7 @@ function CancelKey({ queue }: { queue: string }) {
           <Field name="Routing key">
             <input {...field('routingKey')} required />
           </Field>
-          {routingKey && may('read', queue) && <Waiting queue={queue} routingKey={routingKey} />}
+          {routingKey && <Waiting queue={queue} routingKey={routingKey} />}
         </>
       )}
     </Command>
@@ -221,68 +232,59 @@ function CancelKey({ queue }: { queue: string }) {
 
 /** Counts the ready, delayed and held messages of a key. */
 function Waiting({ queue, routingKey }: { queue: string; routingKey: string }) {
-  const page = useGet('/v1/queues/{name}/messages', { path: { name: queue }, query: { routingKey, limit: 1000, payload: false } })
-  const held = totalOf(useCircuits(queue, routingKey).data?.circuits ?? [], 'held')
   return (
-    <Response of={page}>
-      {({ messages, nextCursor }) => {
-        const waiting = messages.filter(({ state }) => state === 'ready' || state === 'delayed')
-        return (
-          <p>
-            This key has {nextCursor && 'at least '}
-            {many(waiting.length, 'waiting message')} now{held > 0 && `, and its circuit holds ${count(held)}`}.
-          </p>
-        )
-      }}
+    <Response of={useDryRun('/v1/queues/{name}/cancel', { path: { name: queue }, body: { routingKey } })}>
+      {({ cancelled, held = 0, inFlight = 0 }) => (
+        <p>
+          This key has {many(cancelled - held, 'waiting message')} now{held > 0 && `, and its circuit holds ${count(held)}`}.
+          {inFlight > 0 && ` ${many(inFlight, 'message in flight stays', 'messages in flight stay')}.`}
+        </p>
+      )}
     </Response>
   )
 }
 
 function Purge({ of: { name, counts } }: { of: Schemas['Channel'] }) {
   const may = useRights()
-  const enabled = (counts?.openCircuits ?? 0) > 0
-  const page = useGet('/v1/circuits', { query: { channel: name, limit: 1000 } }, { every: 10, enabled }).data
-  const held = enabled ? totalOf(page?.circuits ?? [], 'held') : 0
-  const partial = enabled && (!page || page.nextCursor !== undefined)
-  const waiting = (counts?.ready ?? 0) + (counts?.delayed ?? 0) + held
   return (
     <Command
       allowed={may('recover', name)}
       label="Purge"
       title={`Purge ${name}`}
       danger
-      disabled={waiting === 0 && !partial}
-      load={loadOf(name)}
+      disabled={!counts?.ready && !counts?.delayed && !counts?.openCircuits}
       run={async () => {
         const { purged, warning } = await call('post', '/v1/queues/{name}/purge', { path: { name }, body: {} })
         return withWarning(
           <>
-            {many(purged, 'message')} left the queue. The log keeps them. <UndoLink queue={name} />
+            {many(purged, 'message')} left the queue. The log keeps them. <UndoLink queue={name} messages={purged} />
           </>,
           warning,
         )
       }}
     >
-      {({ current: { counts } }) => (
+      <Purging queue={name} />
+    </Command>
+  )
+}
+
+function Purging({ queue }: { queue: string }) {
+  return (
+    <Response of={useDryRun('/v1/queues/{name}/purge', { path: { name: queue } })}>
+      {({ purged, held = 0, inFlight = 0 }) => (
         <>
           <p>
-            This removes all messages that wait: now {count(counts?.ready ?? 0)} ready and {count(counts?.delayed ?? 0)} delayed.
-            No consumer will get them. While the log keeps them, you can restore them on the tab Purged.
+            This removes all ready and delayed messages: now <strong>{count(purged - held)}</strong>. No consumer will get them.
+            While the log keeps them, you can restore them on the tab Purged.
           </p>
-          {(held > 0 || partial) && (
-            <p>
-              It also removes the messages that circuits hold: now {partial && 'at least '}
-              {count(held)}.
-            </p>
-          )}
+          {held > 0 && <p>It also removes the messages that circuits hold: now {count(held)}.</p>}
           <p>
-            {many(counts?.inFlight ?? 0, 'message')} in flight and {partial && 'at most '}
-            {many(Math.max((counts?.dead ?? 0) - held, 0), 'dead letter')} stay.
-            {(counts?.inFlight ?? 0) > 0 && ' To include those that workers have not begun, pause the queue first.'}
+            {many(inFlight, 'message')} in flight and the {held > 0 && 'other '}dead letters stay.
+            {inFlight > 0 && ' To include those that workers have not begun, pause the queue first.'}
           </p>
         </>
       )}
-    </Command>
+    </Response>
   )
 }
 

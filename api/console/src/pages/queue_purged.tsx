@@ -1,9 +1,10 @@
 import { useQuery } from '@tanstack/preact-query'
+import { useEffect } from 'preact/hooks'
 import { useSearchParams } from 'wouter-preact'
 import { call, type Refusal, type Schemas } from '../api'
 import { count, many, moment } from '../format'
 import { useRights } from '../rights'
-import { dataOf, type Event, idsOf, sizeOf } from '../ui/event'
+import { dataOf, type Event, sizeOf } from '../ui/event'
 import { Filter, Filters } from '../ui/filters'
 import { Response, Section } from '../ui/page'
 import { Table, useSelection } from '../ui/table'
@@ -11,6 +12,25 @@ import { MessageLink } from '../ui/value'
 import { Restore } from './restore'
 
 const most = 200 // events on a page
+
+/** The events of one command, in the order of the log. */
+type Purge = [Event, ...Event[]]
+
+/** Groups events, which come latest first, as the result does. The events of a command share their time, or say that they continue it. */
+function purgesOf(events: Event[]): Purge[] {
+  const purges: Purge[] = []
+  for (const event of events.toReversed()) {
+    const latest = purges.find(([{ actor }]) => actor === event.actor)
+    if (latest && (dataOf(event).continues || latest[0].at === event.at)) {
+      latest.push(event)
+    } else {
+      purges.unshift([event])
+    }
+  }
+  return purges
+}
+
+const messagesIn = (events: Event[]) => events.reduce((sum, event) => sum + sizeOf(event), 0)
 
 /** Searches the log backwards for up to three seconds. A purge by an operator is the only removal without a reason. */
 async function search(channel: string, filter: Record<string, string>, signal: AbortSignal): Promise<Schemas['EventPage']> {
@@ -22,7 +42,9 @@ async function search(channel: string, filter: Record<string, string>, signal: A
     const query = { channel, since, until, kept, cursor, kind: 'message.purged', order: 'desc', limit: most }
     const page = await call('get', '/v1/events', { query }, { signal })
     events.push(...page.events.filter((event) => dataOf(event).reason === reason))
-    if (!page.nextCursor || events.length >= most || Date.now() > end) {
+    const oldest = purgesOf(events).at(-1) ?? []
+    const amidPurge = oldest.length > 1 && oldest[0] === page.events.at(-1)
+    if (!page.nextCursor || (!amidPurge && (events.length >= most || Date.now() > end))) {
       return { ...page, events }
     }
     cursor = page.nextCursor
@@ -38,9 +60,13 @@ export default function QueuePurged({ channel: { name } }: { channel: Schemas['C
     queryKey: ['purges', name, filter],
     queryFn: ({ signal }) => search(name, filter, signal),
   })
-  const { has, box, clear } = useSelection((event: Event) => event.position)
-  const selected = purges.data?.events.filter(has) ?? []
-  const messages = selected.reduce((sum, event) => sum + sizeOf(event), 0)
+  const rows = purgesOf(purges.data?.events ?? [])
+  const { has, box, select, clear } = useSelection(([first]: Purge) => first.position)
+  // The link Undo says how many messages its command has removed. The latest such purge is that one.
+  const undone = rows.find((purge) => messagesIn(purge) === Number(filter.undo))
+  useEffect(() => select(undone ? [undone] : []), [undone?.[0].position])
+  const selected = rows.filter(has).flat()
+  const messages = messagesIn(selected)
   const selects = may('recover', name)
   return (
     <Section
@@ -50,12 +76,12 @@ export default function QueuePurged({ channel: { name } }: { channel: Schemas['C
           label={messages > 0 ? `Restore ${many(messages, 'message')}` : 'Restore selected'}
           disabled={messages === 0}
           queue={name}
-          ids={() => selected.map(idsOf)}
+          of={{ events: selected.map(({ position }) => position) }}
           done={clear}
         />
       }
     >
-      <p>Purged messages and dead letters can be restored for as long as the log keeps them. A large purge has several rows.</p>
+      <p>Purged messages and dead letters can be restored for as long as the log keeps them.</p>
       <Filters label="Filter" onSubmit={() => purges.refetch()}>
         <Filter name="reason" label="Removed by">
           <option value="">a purge</option>
@@ -67,25 +93,25 @@ export default function QueuePurged({ channel: { name } }: { channel: Schemas['C
         <Filter name="until" label="Before" type="datetime-local" />
       </Filters>
       <Response of={purges} paged>
-        {({ events }) => (
+        {() => (
           <Table
             stacked
             label="Purges, the latest first"
-            head={[...(selects ? [box('Select all on this page', events)] : []), 'When', 'Who', '#Messages', 'First message']}
+            head={[...(selects ? [box('Select all on this page', rows)] : []), 'When', 'Who', '#Messages', 'First message']}
             empty="None was found."
           >
-            {events.map((event) => (
-              <tr key={event.position}>
-                {selects && <td class="pick">{box(`Select event ${event.position}`, [event])}</td>}
+            {rows.map((purge) => (
+              <tr key={purge[0].position}>
+                {selects && <td class="pick">{box(`Select event ${purge[0].position}`, [purge])}</td>}
                 <td class="lead">
-                  <time dateTime={event.at}>{moment(event.at)}</time>
+                  <time dateTime={purge[0].at}>{moment(purge[0].at)}</time>
                 </td>
-                <td data-label="Who">{event.actor}</td>
+                <td data-label="Who">{purge[0].actor}</td>
                 <td data-label="Messages" class="number">
-                  {count(sizeOf(event))}
+                  {count(messagesIn(purge))}
                 </td>
                 <td data-label="First message">
-                  <MessageLink id={event.messageIds?.[0] ?? event.messageRanges?.[0]?.[0] ?? 0} />
+                  <MessageLink id={purge[0].messageIds?.[0] ?? purge[0].messageRanges?.[0]?.[0] ?? 0} />
                 </td>
               </tr>
             ))}

@@ -1,55 +1,18 @@
-import { useQuery } from '@tanstack/preact-query'
-import { call, type Refusal } from '../api'
+import { call, type Refusal, type Schemas } from '../api'
 import { count, many } from '../format'
 import { useRights } from '../rights'
-import { Command } from '../ui/command'
+import { Command, interruption } from '../ui/command'
+import type { Form } from '../ui/form'
 import { Note, Response } from '../ui/page'
+import { useDryRun } from '../ui/preview'
+import { Progress, Total, totalOf } from '../ui/progress'
 import { ChannelLink } from '../ui/value'
 
-const perRequest = 50_000 // the most ids that a republish takes
+type Result = Schemas['RestoreResult']
 
 interface Removed {
   queue: string
-  /** Returns the ids of the messages, in one list for each event that has removed some. */
-  ids: () => number[][]
-}
-
-interface Outcome {
-  messages: number
-  dead: number
-  waiting: number
-  gone: number
-  superseded: number
-  full: boolean
-}
-
-/** Republishes messages into their own queue, in their order. Linked channels have had their copies, and get no more. */
-async function republish({ queue, ids }: Removed, dryRun: boolean, signal: AbortSignal): Promise<Outcome> {
-  const all = ids()
-    .flat()
-    .sort((a, b) => a - b)
-  const sum: Outcome = { messages: 0, dead: 0, waiting: 0, gone: 0, superseded: 0, full: false }
-  for (let at = 0; at < all.length; at += perRequest) {
-    const body = { source: queue, target: queue, ids: all.slice(at, at + perRequest), skipLinks: true, dryRun, limit: 1 }
-    const part = await call('post', '/v1/republishes', { body }, { signal })
-    for (const field of ['messages', 'dead', 'waiting', 'gone', 'superseded'] as const) {
-      sum[field] += part[field] ?? 0
-    }
-    sum.full ||= !!part.preview?.destinations.some(({ full }) => full)
-  }
-  return sum
-}
-
-/** Reports whether the first message of any of the events has been republished into the queue. */
-async function wasRestored({ queue, ids }: Removed, signal: AbortSignal): Promise<boolean> {
-  for (const [id = 0] of ids()) {
-    // The message may have left the log, or have copies that the user may not read. That does not prevent a restore.
-    const lineage = await call('get', '/v1/messages/{id}/lineage', { path: { id } }, { signal }).catch(() => undefined)
-    if (lineage?.messages.some((m) => m.parentMessageId === id && m.cause === 'republish' && m.channel === queue)) {
-      return true
-    }
-  }
-  return false
+  of: Pick<Schemas['RestoreRequest'], 'events' | 'ids'>
 }
 
 interface RestoreProps extends Removed {
@@ -59,59 +22,80 @@ interface RestoreProps extends Removed {
   done?: () => void
 }
 
+const route = '/v1/queues/{name}/restore'
+
 /** Undoes a purge or a cancellation. */
-export function Restore({ queue, ids, done, ...button }: RestoreProps) {
+export function Restore({ queue, of, done, ...button }: RestoreProps) {
   const may = useRights()
   return (
     <Command
       {...button}
       allowed={may('recover', queue) && may('read', queue)}
       title={`Restore messages of ${queue}`}
-      run={async ({ signal }) => {
-        const outcome = await republish({ queue, ids }, false, signal)
-        done?.()
-        return (
-          <Note kind={outcome.dead + outcome.gone > 0 ? 'warn' : 'good'}>
-            <p>
-              {many(outcome.messages - outcome.dead, 'message')} restored to <ChannelLink name={queue} />.
-            </p>
-            <Others of={outcome} />
-          </Note>
-        )
+      stoppable
+      fields={{ repeat: false }}
+      run={async ({ values: { repeat }, progress, signal, shown }) => {
+        let restored = 0
+        const step = (soFar: Result) => {
+          restored = soFar.restored
+          progress(<Progress done={restored} all={totalOf(shown)} />)
+        }
+        try {
+          const result = await call('post', route, { path: { name: queue }, body: { ...of, repeat } }, { signal, step })
+          if (result.queueFull === 0) {
+            done?.()
+          }
+          return (
+            <Note kind={result.circuitOpen + result.gone + result.queueFull > 0 ? 'warn' : 'good'}>
+              <p>
+                {many(restored, 'message')} restored to <ChannelLink name={queue} />.
+              </p>
+              <Others of={result} repeat={repeat} />
+            </Note>
+          )
+        } catch (fault) {
+          throw interruption(
+            fault as Refusal,
+            signal,
+            `${many(restored, 'message was', 'messages were')} restored`,
+            'still purged',
+          )
+        }
       }}
     >
-      <Preview queue={queue} ids={ids} />
-      <p>
-        They come back as new messages at the end of the queue, and are due at once, also those that were delayed or dead letters.
-        Linked channels get no copies.
-      </p>
+      {(form) => (
+        <>
+          <Preview queue={queue} of={of} form={form} />
+          <p>
+            They come back as new messages at the end of the queue, and linked channels get no copies. A message that is not due
+            yet keeps its due time and its expiry. Any other is due at once, and has the queue's TTL, if any, instead of its own.
+          </p>
+        </>
+      )}
     </Command>
   )
 }
 
-function Preview(removed: Removed) {
-  const plan = useQuery<Outcome & { again: boolean }, Refusal>({
-    queryKey: ['restore', removed.queue],
-    queryFn: async ({ signal }) => ({ ...(await republish(removed, true, signal)), again: await wasRestored(removed, signal) }),
-    staleTime: Number.POSITIVE_INFINITY,
-    gcTime: 0, // each dialog counts its own selection
-  })
+const whenFull = {
+  wait: 'The queue has no room for all of them. It gets only those that fit, so that it evicts none.',
+  reject: 'They take the queue over its limit, so it rejects publishes until its consumers have made room.',
+}
+
+function Preview({ queue, of, form: { values, box } }: Removed & { form: Form<{ repeat: boolean }> }) {
   return (
-    <Response of={plan}>
-      {(outcome) => (
+    <Response of={useDryRun(route, { path: { name: queue }, body: { ...of, ...values } })}>
+      {(plan) => (
         <>
+          <Total of={plan.restored} />
           <p>
-            <strong>{many(outcome.messages - outcome.dead, 'message')}</strong> will be restored.
+            <strong>{many(plan.restored, 'message')}</strong> will be restored{plan.full === 'wait' && ' at most'}.
           </p>
-          <Others of={outcome} />
-          {outcome.full && <Note kind="warn">They do not all fit within the limit of the queue.</Note>}
-          {outcome.again && outcome.messages > 0 && (
-            <Note kind="warn">
-              <p>Some of them were restored or republished before, so consumers may get them twice.</p>
-              <label>
-                <input type="checkbox" required /> Restore them all the same
-              </label>
-            </Note>
+          <Others of={plan} repeat={values.repeat} />
+          {plan.full && <Note kind="warn">{whenFull[plan.full]}</Note>}
+          {plan.restoredBefore > 0 && (
+            <label>
+              <input type="checkbox" {...box('repeat')} /> Restore those once more, although consumers may then get them twice
+            </label>
           )}
         </>
       )}
@@ -120,13 +104,22 @@ function Preview(removed: Removed) {
 }
 
 /** The selected messages that do not come back to wait in the queue. */
-function Others({ of: { dead, waiting, gone, superseded } }: { of: Outcome }) {
+function Others({ of, repeat }: { of: Result; repeat: boolean }) {
+  const { circuitOpen, restoredBefore, waiting, superseded, gone, queueFull } = of
   return (
     <>
-      {dead > 0 && <p>{count(dead)} more: held as dead letters, behind an open circuit.</p>}
+      {circuitOpen > 0 && <p>{count(circuitOpen)} of them: held as dead letters, behind an open circuit.</p>}
+      {queueFull > 0 && (
+        <p>{count(queueFull)} left out: the queue is full. Restore the same selection again when consumers have made room.</p>
+      )}
       {waiting > 0 && <p>{count(waiting)} left out: already back in the queue.</p>}
       {superseded > 0 && <p>{count(superseded)} left out: a later copy is selected too.</p>}
       {gone > 0 && <p>{count(gone)} left out: the payload is gone from the log.</p>}
+      {restoredBefore > 0 && (
+        <p>
+          {count(restoredBefore)} {repeat ? 'of the selection' : 'left out'}: restored or republished before.
+        </p>
+      )}
     </>
   )
 }

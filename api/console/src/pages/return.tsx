@@ -4,7 +4,10 @@ import { count, many } from '../format'
 import { useGet } from '../live'
 import { someChannel, useRights } from '../rights'
 import { ChannelInput, Command, Field, interruption } from '../ui/command'
-import { Note } from '../ui/page'
+import type { Run } from '../ui/dialog'
+import { Note, Response } from '../ui/page'
+import { useDryRun } from '../ui/preview'
+import { Progress, Total, totalOf } from '../ui/progress'
 import { Table } from '../ui/table'
 import { ChannelLink } from '../ui/value'
 
@@ -13,31 +16,43 @@ type Result = Schemas['ReturnResult']
 /** Tells whether a message came here after a failure, and not in a retry loop or from a delay queue. */
 export const failedElsewhere = ({ forwardedFrom }: Schemas['StoredMessage']): boolean => forwardedFrom?.outcome === 'failed'
 
-/** Tells whether the next messages of a queue have failed elsewhere. An audited queue is not searched, because the log would record a read. */
-export function useHoldsFailures({ name, mode, policy, counts }: Schemas['Channel']): boolean {
+/** Tells whether the broker takes a queue for an error queue. */
+export function useHoldsFailures({ name, mode, counts }: Schemas['Channel']): boolean {
   const may = useRights()
-  const enabled = mode !== 'fifo' && !policy?.audited && !!counts?.ready && may('read', name)
-  const query = { state: 'ready', limit: 20, payload: false } as const
-  const next = useGet('/v1/queues/{name}/messages', { path: { name }, query }, { every: 30, enabled }).data?.messages
-  return enabled && !!next?.some(failedElsewhere)
+  const enabled = mode !== 'fifo' && !!counts?.ready && (may('read', name) || may('recover', name))
+  const { data } = useGet('/v1/dead-letters', { query: { channel: name, limit: 1 } }, { every: 30, enabled })
+  return enabled && !!data?.errorQueues?.some(({ queue }) => queue === name)
 }
 
-const readyIn = (name: string) => async (signal: AbortSignal) =>
-  (await call('get', '/v1/channels/{name}', { path: { name } }, { signal })).counts?.ready ?? 0
+const route = '/v1/queues/{name}/dead-letters/return'
 
 /** Runs a return that may take many steps. With to, it is a move. */
-async function returnMany(name: string, body: Schemas['ReturnRequest'], progress: (text: string) => void, signal: AbortSignal) {
+async function returnMany(name: string, body: Schemas['ReturnRequest'], { progress, signal, shown }: Run<object>) {
   const verb = body.to ? 'moved' : 'returned'
   let returned = 0
   const step = (soFar: Result) => {
     returned = soFar.returned
-    progress(`${many(returned, 'message')} so far`)
+    progress(<Progress done={returned} all={totalOf(shown)} />)
   }
   try {
-    return resultOf(await call('post', '/v1/queues/{name}/dead-letters/return', { path: { name }, body }, { signal, step }), verb)
+    return resultOf(await call('post', route, { path: { name }, body }, { signal, step }), verb)
   } catch (fault) {
     throw interruption(fault as Refusal, signal, `${many(returned, 'message was', 'messages were')} ${verb}`, `still in ${name}`)
   }
+}
+
+/** Says where the messages of a return or a move would go, and why the others would stay. */
+function Preview({ of: name, body }: { of: string; body: Schemas['ReturnRequest'] }) {
+  return (
+    <Response of={useDryRun(route, { path: { name }, body })}>
+      {(plan) => (
+        <>
+          <Total of={plan.returned} />
+          <Outcome of={plan} verb={body.to ? 'will be moved' : 'will be returned'} />
+        </>
+      )}
+    </Response>
+  )
 }
 
 /** Returns one message of an error queue to the queue in which it failed. That is unknown if the user may not read it. */
@@ -50,9 +65,7 @@ export function ReturnOne({ of, source, over }: { of: Schemas['StoredMessage']; 
       over={over}
       label="Return"
       title={`Return message ${messageId}`}
-      run={async () =>
-        resultOf(await call('post', '/v1/queues/{name}/dead-letters/return', { path: { name }, body: { ids: [messageId] } }))
-      }
+      run={async () => resultOf(await call('post', route, { path: { name }, body: { ids: [messageId] } }))}
     >
       <p>
         The message leaves {name}, and goes back to {source ?? 'the queue in which it failed'}. No other channel gets a copy. Its
@@ -61,6 +74,8 @@ export function ReturnOne({ of, source, over }: { of: Schemas['StoredMessage']; 
     </Command>
   )
 }
+
+const failedIn = (from: string) => (from ? { filter: { from } } : { all: true })
 
 /** Returns the ready messages of an error queue, each to the queue in which it failed. */
 export function ReturnAll({ of: { name, counts }, over }: { of: Schemas['Channel']; over: boolean }) {
@@ -73,23 +88,19 @@ export function ReturnAll({ of: { name, counts }, over }: { of: Schemas['Channel
       title={`Return the messages of ${name}`}
       disabled={!counts?.ready}
       stoppable
-      load={readyIn(name)}
       fields={{ from: '' }}
-      run={({ values: { from }, progress, signal }) =>
-        returnMany(name, from ? { filter: { from } } : { all: true }, progress, signal)
-      }
+      run={(confirmed) => returnMany(name, failedIn(confirmed.values.from), confirmed)}
     >
-      {({ current: ready, values: { from }, set }) => (
+      {({ values: { from }, set }) => (
         <>
           <p>
-            {name} has <strong>{many(ready, 'ready message')}</strong> now.{' '}
-            {from ? `Those that failed in ${from} go back there.` : 'Each goes back to the queue in which it failed.'} No other
-            channel gets a copy. Their attempts start afresh, so fix the cause first.
+            Each message goes back to the queue in which it failed. No other channel gets a copy. Their attempts start afresh, so
+            fix the cause first.
           </p>
-          <p>A message that cannot return stays, and the result says why.</p>
           <Field name="Only those that failed in" hint="Leave it empty to return the messages of all queues.">
             <ChannelInput value={from} kind="queue" onInput={(from) => set({ from })} />
           </Field>
+          <Preview of={name} body={failedIn(from)} />
         </>
       )}
     </Command>
@@ -108,7 +119,7 @@ export function MoveOne({ of: { channel: name, messageId, state } }: { of: Schem
       label="Move"
       title={`Move message ${messageId}`}
       fields={{ to: '' }}
-      run={({ values: { to }, progress, signal }) => returnMany(name, { ids: [messageId], to }, progress, signal)}
+      run={(confirmed) => returnMany(name, { ids: [messageId], ...confirmed.values }, confirmed)}
     >
       {({ values: { to }, set }) => (
         <>
@@ -130,18 +141,17 @@ export function MoveAll({ of: { name, mode, counts }, over }: { of: Schemas['Cha
       label="Move all"
       title={`Move the messages of ${name}`}
       stoppable
-      load={readyIn(name)}
       fields={{ to: '' }}
-      run={({ values: { to }, progress, signal }) => returnMany(name, { all: true, to }, progress, signal)}
+      run={(confirmed) => returnMany(name, { all: true, ...confirmed.values }, confirmed)}
     >
-      {({ current: ready, values: { to }, set }) => (
+      {({ values: { to }, set }) => (
         <>
           <p>
-            {name} has <strong>{many(ready, 'ready message')}</strong> now. Each becomes a new message of the target queue,
-            whether or not it has failed. No other channel gets a copy.
+            Each ready message of {name} becomes a new message of the target queue, whether or not it has failed. No other channel
+            gets a copy.
           </p>
-          <p>A message stays if the queue in which it failed has kept the dead letter.</p>
           <Target value={to} onInput={(to) => set({ to })} />
+          {to && <Preview of={name} body={{ all: true, to }} />}
         </>
       )}
     </Command>
@@ -156,10 +166,19 @@ function Target(input: { value: string; onInput: (name: string) => void }) {
   )
 }
 
-/** Where the messages went, and why the others stay. */
-function resultOf({ returned, circuitOpen, remaining, queues = [], skipped = [] }: Result, verb = 'returned') {
+function resultOf(result: Result, verb = 'returned') {
+  const { returned, circuitOpen, remaining } = result
   return (
     <Note kind={returned === 0 || remaining + circuitOpen > 0 ? 'warn' : 'good'}>
+      <Outcome of={result} verb={verb} />
+    </Note>
+  )
+}
+
+/** Where the messages go, and why the others stay. */
+function Outcome({ of: { returned, circuitOpen, queues, skipped }, verb }: { of: Result; verb: string }) {
+  return (
+    <>
       <p>
         {returned === 0 ? 'No message' : many(returned, 'message')} {verb}
         {queues.map(({ channel, returned }, i) => (
@@ -199,6 +218,6 @@ function resultOf({ returned, circuitOpen, remaining, queues = [], skipped = [] 
       {skipped.some(({ reason }) => reason === 'not_dead_letter' || reason === 'source_gone') && (
         <p>To name a target queue, use Move on a message's page, or Move all in the list of messages.</p>
       )}
-    </Note>
+    </>
   )
 }

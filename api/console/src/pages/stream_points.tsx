@@ -4,15 +4,16 @@ import { count, many, moment, span } from '../format'
 import { useGet } from '../live'
 import { useRights } from '../rights'
 import { Command, Field, withWarning } from '../ui/command'
-import { Copy } from '../ui/copy'
 import type { Form } from '../ui/form'
 import { describeMatch } from '../ui/match'
 import { Note, Response, Section } from '../ui/page'
 import { Pause } from '../ui/pause'
-import { Beginning, Content } from '../ui/payload'
+import { Content } from '../ui/payload'
 import { Place, Trimmed } from '../ui/place'
 import { Table } from '../ui/table'
+import { Taken } from '../ui/taken'
 import { Ago, channelPath, MessageLink } from '../ui/value'
+import { disconnected, NextMessages, Reset, stillPaused } from './point_reset'
 import { PointWait } from './point_wait'
 
 type Point = Schemas['Point']
@@ -130,7 +131,7 @@ function Detail({ point }: { point: Point }) {
                 : 'The readers stay connected and can commit, but get no messages until somebody resumes the point.'}
           </Pause>
           <Skip point={point} />
-          <Move point={point} />
+          <Reset point={point} />
           <Scale point={point} />
           <PointWait label="Expected wait" stream={point.stream} point={point.point} />
           <Command
@@ -145,7 +146,7 @@ function Detail({ point }: { point: Point }) {
           >
             <p>
               The place at offset {count(point.next)} is forgotten. {disconnected(point)} The messages stay in the stream. A
-              reader that connects with this name later creates a new point.
+              reader that is started with this name later creates a new point, by default at the earliest message.
             </p>
           </Command>
         </>
@@ -193,8 +194,6 @@ function Detail({ point }: { point: Point }) {
   )
 }
 
-const stillPaused = 'The point is still paused, and delivers nothing until you resume it.'
-
 /** Skips the message at which a point has stopped, or the first one that it is retrying. */
 function Skip({ point }: { point: Point }) {
   const may = useRights()
@@ -222,34 +221,6 @@ function Skip({ point }: { point: Point }) {
           <Field name="Reason">
             <input maxLength={1000} {...field('reason')} />
           </Field>
-        </>
-      )}
-    </Command>
-  )
-}
-
-function Move({ point }: { point: Point }) {
-  const may = useRights()
-  return (
-    <Command
-      allowed={may('consume', point.stream)}
-      label="Reset"
-      title={`Move ${point.point}`}
-      load={loadOf(point)}
-      fields={{ from: 'earliest' }}
-      run={async ({ current, values: { from }, shown }) => {
-        const path = { name: point.stream, point: point.point }
-        const body = { from: String(shown.get('offset') ?? from), epoch: current.epoch }
-        const moved = await call('post', '/v1/streams/{name}/points/{point}/reset', { path, body })
-        const result = `The point is at offset ${count(moved.next)} now. ${many(moved.lag, 'message waits', 'messages wait')} for its readers.`
-        return withWarning(result, [moved.warning, moved.paused && stillPaused].filter(Boolean).join(' '))
-      }}
-    >
-      {({ current, values: { from }, set }) => (
-        <>
-          <Place name="To" value={from} onChange={(from) => set({ from })} />
-          <Preview stream={point.stream} from={from} point={current} />
-          <p>{disconnected(current)}</p>
         </>
       )}
     </Command>
@@ -324,7 +295,7 @@ function Create({ stream }: { stream: string }) {
         const exists = current.points.some((p) => p.point === point)
         return (
           <>
-            <Field name="Name" hint={exists && 'There is a point with this name. It stays where it is.'}>
+            <Field name="Name">
               <input required maxLength={255} {...field('point')} />
             </Field>
             <Field
@@ -335,7 +306,7 @@ function Create({ stream }: { stream: string }) {
             </Field>
             <SingleActive box={box} />
             <Place name="Begin at" value={from} onChange={(from) => set({ from })} />
-            {!exists && <Preview stream={stream} from={from} />}
+            {exists ? <Taken>There is a point with this name.</Taken> : <Preview stream={stream} from={from} />}
           </>
         )
       }}
@@ -343,11 +314,8 @@ function Create({ stream }: { stream: string }) {
   )
 }
 
-const disconnected = (point: Point) =>
-  point.members.length > 0 ? `${many(point.members.length, 'reader is', 'readers are')} disconnected.` : ''
-
-/** Shows which messages come next from a place on, and what the readers of a point would get again or miss. */
-function Preview({ stream, from, point }: { stream: string; from: string; point?: Point }) {
+/** Shows which messages come next from a place on. */
+function Preview({ stream, from }: { stream: string; from: string }) {
   const page = useGet(
     '/v1/streams/{name}/messages',
     { path: { name: stream }, query: { from, limit: 5 } },
@@ -356,85 +324,13 @@ function Preview({ stream, from, point }: { stream: string; from: string; point?
   const channel = useGet('/v1/channels/{name}', { path: { name: stream } })
   return (
     <Response of={page}>
-      {({ messages, first, end }) => {
-        const start = messages[0]?.offset ?? end
-        // Without the offset below, the broker gets the time itself, and judges it by its own clock.
-        if (messages.length === 0 && !/^\d*$/.test(from) && Date.parse(from) > Date.now()) {
-          return (
-            <Note kind="warn">This time is in the future, so the broker will refuse it. Check the date and the time zone.</Note>
-          )
-        }
-        return (
-          <>
-            <Trimmed stream={channel.data?.stream} from={from} />
-            {point && <p>{effect(point, Math.max(start, first), first)}</p>}
-            {point && (point.partitions ?? [point]).some(({ next }) => next > start) && <Rewind of={point} />}
-            {/* The end of the stream moves on, so a reset goes to the offset that was shown. */}
-            {from !== 'earliest' && !/^\d+$/.test(from) && <input type="hidden" name="offset" value={start} />}
-            <Table
-              label="Next messages"
-              head={['#Offset', 'Published', 'Payload']}
-              empty={`This is the end of the stream. The next message is the first one that is published from now on.`}
-            >
-              {messages.map((m) => (
-                <tr key={m.offset}>
-                  <td class="number">{m.offset}</td>
-                  <td class="number">{moment(m.publishedAt)}</td>
-                  <td class="rest">
-                    <Beginning of={m} />
-                  </td>
-                </tr>
-              ))}
-            </Table>
-            {messages.length > 0 && end - start > messages.length && (
-              <p class="quiet">and {many(end - start - messages.length, 'more message')}</p>
-            )}
-          </>
-        )
-      }}
+      {({ messages, next, end }) => (
+        <>
+          <Trimmed stream={channel.data?.stream} from={from} />
+          <NextMessages of={messages} empty="The stream has no message from there on yet." />
+          {next < end && <p class="quiet">and {many(end - next, 'more message')}</p>}
+        </>
+      )}
     </Response>
   )
-}
-
-const sqlText = (text: string): string => `'${text.replaceAll("'", "''")}'`
-
-/** Says what else it takes to rewind a read model. */
-function Rewind({ of: { stream, point } }: { of: Point }) {
-  const statement = `delete from leat_offsets where stream = ${sqlText(stream)} and point = ${sqlText(point)}`
-  return (
-    <Note kind="warn">
-      <p>
-        A reset alone does not rewind a projector. It keeps its own offsets, and ends with an error if the point is reset behind
-        them.
-      </p>
-      <p>
-        To rebuild the read model, stop the projector, empty its tables, and delete its offsets in its own database. Then reset
-        the point to the beginning.
-      </p>
-      <code>{statement}</code> <Copy text={statement} />
-    </Note>
-  )
-}
-
-/** Says what the readers get again or miss. The partitions of a group are at different offsets, so there it is a range. */
-function effect(point: Point, start: number, first: number): string {
-  const places = (point.partitions ?? [point]).map((p) => Math.max(p.next, first))
-  const [low, high] = [Math.min(...places), Math.max(...places)]
-  const again = amount(low - start, high - start)
-  const missed = amount(start - high, start - low)
-  if (!again && !missed) {
-    return 'The point is there already.'
-  }
-  return [again && `The readers get ${again} again.`, missed && `The readers miss ${missed}.`].filter(Boolean).join(' ')
-}
-
-function amount(least: number, most: number): string {
-  if (most <= 0) {
-    return ''
-  }
-  return least === most
-    ? many(most, 'message')
-    : least > 0
-      ? `${count(least)} to ${many(most, 'message')}`
-      : `up to ${many(most, 'message')}`
 }

@@ -14,7 +14,7 @@ export function save(name: string, content: Blob) {
 
 interface List {
   name: string
-  route: '/v1/events' | '/v1/find' | '/v1/queues/{name}/dead-letters'
+  route: '/v1/events' | '/v1/find' | '/v1/queues/{name}/dead-letters' | '/v1/queues/{name}/messages'
   input: { path?: object; query?: object; body?: object }
 }
 

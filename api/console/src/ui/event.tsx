@@ -8,6 +8,7 @@ export type Event = Schemas['Event']
 /** Further data of an event. It depends on the kind. */
 interface Data {
   reason?: string
+  continues?: boolean
   outcome?: string
   detail?: string
   errorClass?: string
@@ -156,12 +157,6 @@ const rangesOf = (event: Event) => (event.messageRanges ?? []) as [first: number
 /** The number of messages that an event names. */
 export const sizeOf = (event: Event): number =>
   rangesOf(event).reduce((sum, [first, last]) => sum + last - first + 1, event.messageIds?.length ?? 0)
-
-/** The ids of the messages that an event names. */
-export function idsOf(event: Event): number[] {
-  const ranged = rangesOf(event).flatMap(([first, last]) => Array.from({ length: last - first + 1 }, (_, i) => first + i))
-  return ranged.concat(event.messageIds ?? [])
-}
 
 /** Says to which messages it happened, and what: 12 messages acked by billing. */
 export function Sentence({ of: event }: { of: Event }) {

@@ -8,6 +8,7 @@ import type { Form } from './form'
 import { useAwaited } from './outdated'
 import { Note, Response } from './page'
 import { Facts, Table } from './table'
+import { Taken } from './taken'
 import { ChannelLink } from './value'
 
 /** The schemas of all settings by their path, such as retry.jitter. vite.config.ts takes them from the API. */
@@ -215,8 +216,11 @@ type Planned =
   /** For the changes of a form. applied returns them on top of the present state, which others may have changed too. */
   | { of: object; applied: (signal: AbortSignal) => Promise<Schemas['Configuration']> }
 
-/** Shows what the broker would do with a configuration. Everything else that is declared stays as it is. */
-export function Plan({ of, applied }: Planned) {
+/**
+ * Shows what the broker would do with a configuration. Everything else that is declared stays as it is. With creates, the
+ * command is a declaration, which changes nothing that exists.
+ */
+export function Plan({ of, applied, creates }: Planned & { creates?: boolean }) {
   const plan = useQuery<Schemas['Plan'], Refusal>({
     queryKey: ['/v1/config/plan', of],
     queryFn: async ({ signal }) => {
@@ -228,6 +232,14 @@ export function Plan({ of, applied }: Planned) {
     gcTime: 0,
   })
   useAwaited(plan)
+  const existing = creates && plan.data?.changes.find(({ action }) => action !== 'create')
+  if (existing) {
+    return (
+      <Taken>
+        The {existing.kind} <code>{existing.name}</code> exists. You can change it in the channel's settings.
+      </Taken>
+    )
+  }
   const changes = plan.data?.changes.filter((change) => change.action !== 'keep') ?? []
   const faults = plan.error?.problem?.errors ?? changes.flatMap((change) => change.refused ?? [])
   const settings = changes.flatMap((change) => change.settings ?? [])

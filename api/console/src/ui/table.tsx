@@ -113,5 +113,6 @@ export function useSelection<T>(keyOf: (item: T) => string | number) {
       }}
     />
   )
-  return { selected: [...chosen.values()], has: (item: T) => chosen.has(keyOf(item)), box, clear: () => setChosen(new Map()) }
+  const select = (items: T[]) => setChosen(new Map(items.map((item) => [keyOf(item), item])))
+  return { selected: [...chosen.values()], has: (item: T) => chosen.has(keyOf(item)), box, select, clear: () => select([]) }
 }

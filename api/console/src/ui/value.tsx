@@ -21,8 +21,10 @@ export function ChannelLink({ name }: { name: string }) {
 }
 
 /** Leads to the page on which a purge can be undone, or the removals with a reason such as cancelled. */
-export function UndoLink({ queue, reason }: { queue: string; reason?: string }) {
-  return <Link href={address(channelPath(queue), { query: { tab: 'purged', reason } })}>Undo…</Link>
+export function UndoLink({ queue, reason, messages }: { queue: string; reason?: string; messages: number }) {
+  return (
+    messages > 0 && <Link href={address(channelPath(queue), { query: { tab: 'purged', reason, undo: messages } })}>Undo…</Link>
+  )
 }
 
 /** Some channels in a sentence: orders, invoices and 7 more. */
