@@ -35,15 +35,18 @@ async function fill(broker: Broker): Promise<string[]> {
   })
   await broker.publish('orders', { payload: 'purged', routingKey: 'a' })
   await broker.api('POST', '/v1/queues/orders/purge', {})
-  const [acked, lost] = await broker.publish('orders', { payload: 1, routingKey: 'a' }, { payload: 2, routingKey: 'b' })
-  const { deliveries } = await broker.api('POST', '/v1/queues/orders/poll', { max: 2 })
+  const [acked, republished] = await broker.publish(
+    'orders',
+    ...['a', 'b', 'unbilled'].map((routingKey) => ({ payload: 1, routingKey })),
+  )
+  const { deliveries } = await broker.api('POST', '/v1/queues/orders/poll', { max: 3 })
   await broker.api('POST', '/v1/queues/orders/ack', { receipts: deliveries.map((d: { receipt: string }) => d.receipt) })
   await broker.publish('invoices', { payload: 1, causedBy: [acked] })
   for (const queue of ['orders', 'mails', 'parcels']) {
     await broker.publish(queue, { payload: 'parcel', routingKey: 'c' })
     await broker.fail(queue, 1, { action: 'deadLetter', reason: 'no stock' })
   }
-  await broker.api('POST', '/v1/republishes', { source: 'orders', target: 'invoices', ids: [lost] })
+  await broker.api('POST', '/v1/republishes', { source: 'orders', target: 'invoices', ids: [republished] })
   await broker.publish('accounts', { payload: 1, routingKey: 'ann' })
   const reader = new WebSocket(`${broker.url.replace('http', 'ws')}/v1/streams/accounts/subscribe?point=balances`, {
     headers: { Authorization: `Bearer ${broker.token}` },
@@ -52,7 +55,7 @@ async function fill(broker: Broker): Promise<string[]> {
   await expect.poll(async () => (await broker.api('GET', '/v1/flows')).flows, eventually).not.toEqual([])
   return [
     ...['orders', 'accounts', 'shop'].map((name) => `/channels/${name}`),
-    '/channels/orders?tab=reconcile&target=errors',
+    '/channels/orders?tab=reconcile&target=invoices',
     '/channels/accounts?tab=keys&key=ann',
     '/channels/accounts?tab=points&point=balances',
     '/dead-letters?channel=orders',
@@ -65,6 +68,8 @@ async function fill(broker: Broker): Promise<string[]> {
 const tablesOf = (page: Page) => page.locator('main caption').allTextContents()
 
 const emptiesOf = (page: Page) => page.locator('main .empty').allTextContents()
+
+const itemsOf = (page: Page) => page.locator('main li').count()
 
 const fail = (route: Route) => route.fulfill({ status: 500, json: { status: 500, code: 'internal', detail: 'Planted fault.' } })
 
@@ -112,7 +117,12 @@ async function spoiled(
 }
 
 /** Checks the lists that one request of a view loads, and returns their labels. */
-async function checkRequest(page: Page, view: string, path: string, usual: { tables: string[]; empties: string[] }) {
+async function checkRequest(
+  page: Page,
+  view: string,
+  path: string,
+  usual: { tables: string[]; empties: string[]; items: number },
+) {
   const about = `${path} at ${view}`
   const newEmpties = async () => (await emptiesOf(page)).filter((text) => !usual.empties.includes(text))
   let loaded: string[] = []
@@ -120,7 +130,7 @@ async function checkRequest(page: Page, view: string, path: string, usual: { tab
     const left = await tablesOf(page)
     loaded = usual.tables.filter((label) => !left.includes(label))
     expect.soft(await newEmpties(), `an error is no empty result: ${about}`).toEqual([])
-    if (loaded.length > 0) {
+    if (loaded.length > 0 || (await itemsOf(page)) < usual.items) {
       expect.soft(await page.getByRole('alert').allTextContents(), `an error is shown: ${about}`).toContain('Planted fault.')
     }
   })
@@ -163,7 +173,7 @@ test('every list tells an error from an empty result, and says what it leaves ou
     for (const tab of await page.locator('.tabs [aria-current]').allTextContents()) {
       seenTabs.add(tab)
     }
-    const usual = { tables: await tablesOf(page), empties: await emptiesOf(page) }
+    const usual = { tables: await tablesOf(page), empties: await emptiesOf(page), items: await itemsOf(page) }
     for (const path of requested) {
       if (!checked.has(path) || usual.tables.some((label) => !covered.has(label))) {
         checked.add(path)

@@ -6,7 +6,7 @@ import { moment } from '../format'
 import { write } from '../json'
 import { useGet } from '../live'
 import { dataOf, type Event } from '../ui/event'
-import { Loading, Note, Omitted, Page, Refused, Response, Section } from '../ui/page'
+import { Loading, Note, Page, Refused, Response, Section } from '../ui/page'
 import { Content, isErased } from '../ui/payload'
 import { Facts } from '../ui/table'
 import { Ago, ChannelLink, channelPath, deadKinds, gist, leftByReturn, MessageLink, State, Trace } from '../ui/value'
@@ -57,7 +57,6 @@ function Story({ of: message }: { of: Message }) {
       about={<State of={state} cancelled={message.cancelled} moved={own} />}
       actions={<Commands of={message} member={own} parent={parent} erased={erased} />}
     >
-      {family.error && !alone && <Refused error={family.error} />}
       {events.length > 0 && (
         <Note kind={failed ? 'warn' : state === 'acked' ? 'good' : 'plain'}>
           <Now
@@ -77,16 +76,26 @@ function Story({ of: message }: { of: Message }) {
           not processed {messageId === id ? 'it' : `message ${messageId}`}: {error}
         </Note>
       ))}
-      <Omitted of={family.data} />
       <Trace of={state === 'dead' ? message.detail : own?.forwarded?.error} />
       <MessageFlow of={message} />
       <div class="beside">
         <Section title="History">
           <Life of={events} member={own} />
-          {error ? <Refused error={error} /> : !complete && !family.error && <Loading />}
-          {members.length > 1 && <h3>Lineage</h3>}
-          {members.length > 1 && <Family of={members} here={id} />}
-          {alone && <p class="quiet">Its origin and copies are not here, because you may not read all of their channels.</p>}
+          {error ? <Refused error={error} /> : !complete && (alone || own) && <Loading />}
+          {alone ? (
+            <p class="quiet">Its origin and copies are not here, because you may not read all of their channels.</p>
+          ) : (
+            <Response of={family}>
+              {() =>
+                members.length > 1 && (
+                  <>
+                    <h3>Lineage</h3>
+                    <Family of={members} here={id} />
+                  </>
+                )
+              }
+            </Response>
+          )}
           <ProofFile of={id} />
         </Section>
         <Stored of={message} published={origin[0]} erased={erased} />

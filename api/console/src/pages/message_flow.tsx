@@ -7,19 +7,20 @@ import { count, many, moment, span } from '../format'
 import { write } from '../json'
 import { Destination, WhyForwarded } from '../ui/forwarded'
 import { lazy } from '../ui/lazy'
-import { Loading, Note, Omitted, Refused, Section } from '../ui/page'
+import { Loading, Note, Refused, Response, Section } from '../ui/page'
 import { hasWaited, MessageLink, State, Why } from '../ui/value'
 import { beginOf, endOf, type Step, stepsOf, unfinished } from './message_flow_steps'
 
 const FlowGraph = lazy(() => import('./message_flow_graph'))
 
-type Flow = Schemas['Flow']
+/** A flow is larger if it has more messages than the graph takes. */
+type Flow = Omit<Schemas['Flow'], 'nextCursor'> & { larger: boolean }
 type Scope = 'all' | 'direct' | 'ancestors' | 'descendants'
 
 const most = 200 // maximum number of messages in the graph
 
 async function readFlow(id: number, scope: Scope, signal: AbortSignal): Promise<Flow> {
-  const flow: Flow = { messageId: id, messages: [], truncated: false }
+  const flow: Schemas['Flow'] = { messageId: id, messages: [], truncated: false }
   do {
     const query = { scope, cursor: flow.nextCursor, limit: most - flow.messages.length }
     const page = await call('get', '/v1/messages/{id}/flow', { path: { id }, query }, { signal })
@@ -31,7 +32,8 @@ async function readFlow(id: number, scope: Scope, signal: AbortSignal): Promise<
     flow.nextCursor = page.nextCursor
   } while (flow.nextCursor && flow.messages.length < most)
   flow.messages.sort((a, b) => a.messageId - b.messageId) // the API orders by causal distance, not by id
-  return flow
+  const { nextCursor, ...read } = flow
+  return { ...read, larger: !!nextCursor }
 }
 
 /** What led to a message and what followed from it. Without causes there is nothing here, because the lineage says all. */
@@ -50,11 +52,11 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
   if (!flow.data) {
     return flow.error && flow.error.status !== 403 && flow.error.status !== 0 ? <Refused error={flow.error} /> : null
   }
-  const { messages, nextCursor, truncated, behind, missing } = flow.data
+  const { messages, larger, truncated, behind, missing } = flow.data
   if (scope === 'all' && !behind && !flow.isPlaceholderData && !messages.some((m) => m.causedBy || m.foreignCauses)) {
     return null
   }
-  const partial = !!nextCursor || truncated
+  const partial = larger || truncated
   const steps = stepsOf(messages, flow.dataUpdatedAt || Date.now(), partial)
   const scopes = (
     <select aria-label="Part of the flow" value={scope} onChange={(e) => setScope(e.currentTarget.value as Scope)}>
@@ -66,39 +68,45 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
   )
   return (
     <Section title="Flow" actions={scopes}>
-      {flow.isPlaceholderData && <Loading replaces />}
-      {behind && (
-        <Note kind="warn">
-          The newest messages of the flow may be missing:{' '}
-          {behind === 'transaction' ? 'a transaction that has published is still open.' : 'the projection causes is behind.'}
-        </Note>
-      )}
-      <Omitted of={flow.data} />
-      {(nextCursor || (truncated && !behind && !missing)) && (
-        <Note>
-          These are {count(messages.length)} messages of a larger flow: this one and those nearest to it. Choose a part of the
-          flow, or run <code>leat trace {id} --flow</code>.
-        </Note>
-      )}
-      {messages.map(
-        ({ messageId, foreignCauses: causes }) =>
-          causes && (
-            <Note key={messageId}>
-              The flow began in another log: message <MessageLink id={messageId} /> was caused by {causes.messageIds.join(', ')}{' '}
-              of the log <code>{causes.log}</code>.
-            </Note>
-          ),
-      )}
-      {steps.length > 0 && (
-        <>
-          <Summary of={steps} partial={partial} />
-          <Suspense fallback={<Loading />}>
-            <FlowGraph of={steps} here={id} />
-          </Suspense>
-          <small>Solid arrows lead to copies, dotted ones from a cause to its effect.</small>
-          <Timeline of={steps} here={id} />
-        </>
-      )}
+      <Response of={flow}>
+        {() => (
+          <>
+            {behind && (
+              <Note kind="warn">
+                The newest messages of the flow may be missing:{' '}
+                {behind === 'transaction'
+                  ? 'a transaction that has published is still open.'
+                  : 'the projection causes is behind.'}
+              </Note>
+            )}
+            {(larger || (truncated && !behind && !missing)) && (
+              <Note>
+                These are {count(messages.length)} messages of a larger flow: this one and those nearest to it. Choose a part of
+                the flow, or run <code>leat trace {id} --flow</code>.
+              </Note>
+            )}
+            {messages.map(
+              ({ messageId, foreignCauses: causes }) =>
+                causes && (
+                  <Note key={messageId}>
+                    The flow began in another log: message <MessageLink id={messageId} /> was caused by{' '}
+                    {causes.messageIds.join(', ')} of the log <code>{causes.log}</code>.
+                  </Note>
+                ),
+            )}
+            {steps.length > 0 && (
+              <>
+                <Summary of={steps} partial={partial} />
+                <Suspense fallback={<Loading />}>
+                  <FlowGraph of={steps} here={id} />
+                </Suspense>
+                <small>Solid arrows lead to copies, dotted ones from a cause to its effect.</small>
+                <Timeline of={steps} here={id} />
+              </>
+            )}
+          </>
+        )}
+      </Response>
     </Section>
   )
 }
