@@ -70,7 +70,7 @@ func progressGauges(of map[string]alerts.Progress) []gauge[queries.Backlog] {
 		{"queue_failing_seconds", "How long all attempts have failed, unless they concern only a few poison messages.", func(b *queries.Backlog) float64 { return of[b.Queue].Outage.Seconds() }},
 		{"queue_partly_failing_seconds", "How long a few messages have failed in a quiet queue, or most attempts in a busy one.", func(b *queries.Backlog) float64 { return of[b.Queue].PartlyFailing.Seconds() }},
 		{"queue_expiring_seconds", "How long messages have kept expiring without an ack.", func(b *queries.Backlog) float64 { return of[b.Queue].Expiring.Seconds() }},
-		{"queue_forwarded_failures", "Messages that failed in the last 10 minutes, and moved to the dead-letter target. 0 in a retry loop.", func(b *queries.Backlog) float64 { return float64(of[b.Queue].Forwarded) }},
+		{"queue_forwarded_failures", "Messages that failed in the last 10 minutes, and moved to the dead-letter target. 0 in a retry loop, and once all are returned.", func(b *queries.Backlog) float64 { return float64(of[b.Queue].Forwarded) }},
 		{"queue_dropped_messages", "Messages that expired, overflowed or were discarded in the last 10 minutes. 0 if as many were acked, or while LeatMessagesExpire fires.", func(b *queries.Backlog) float64 { return float64(of[b.Queue].Dropped()) }},
 	}
 }
