@@ -65,8 +65,8 @@ func sqlLoops() []sqlLoop {
 		{name: "cancel in FIFO", setup: fifo + batch, body: `perform leat.cancel('q', n::text);`},
 		{name: "cancel one key", setup: queue(""), body: delay + `perform leat.cancel('q', 'k');`, grows: "`leat.cancel`"},
 
-		{name: "recover", setup: queue(""), body: kill + `perform leat.recover('q', array[id]);` + ack, grows: "Recovering"},
-		{name: "recover all", setup: queue(""), body: kill + `perform leat.recover_all('q');` + ack, grows: "Recovering"},
+		{name: "recover", setup: queue(""), body: kill + `perform leat.recover('q', array[id]);` + ack},
+		{name: "recover all", setup: queue(""), body: kill + `perform leat.recover_all('q');` + ack, grows: "`leat.recover_all`"},
 		{name: "circuits", setup: fifo + batch, body: open + `if n % 2 = 0 then perform leat.close_circuit('q', n::text);
 			else perform leat.recover_circuit('q', n::text); end if;`},
 		{name: "all circuits", setup: fifo + batch, body: open + `perform leat.close_circuits('q');`, grows: "`leat.close_circuits`"},

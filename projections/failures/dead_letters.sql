@@ -150,13 +150,14 @@ declare
     unroutable     int8multirange;
 begin
     -- An index finds a run only by the id of its first message. For all other messages, this searches the dead runs of
-    -- the queue.
+    -- the queue. The lookups are lateral, because a plan for "= any" that was made for a small table reads all dead runs.
     with wanted as materialized (
         select range_agg(int8range(u.id, u.id, '[]')) as ids from unnest(message_ids) u (id)
     ), found as materialized (
         select r.first_id, r.routing_key, (select range_agg(int8range(i.id, i.id, '[]')) from unnest(r.ids) i (id) where w.ids @> i.id) as ids
         from wanted w
-        join leat.queue_runs r on r.channel_id = queue and r.state = $DEAD and r.first_id = any (message_ids)
+        cross join (select distinct unnest(message_ids)) m (id)
+        cross join lateral (select * from leat.queue_runs r where r.channel_id = queue and r.state = $DEAD and r.first_id = m.id offset 0) r
     ), missing as materialized (
         select w.ids - coalesce((select range_agg(f.ids) from found f), '{}') as ids from wanted w
     )
@@ -168,8 +169,12 @@ begin
         union all
         select r.first_id, r.routing_key, i.ids
         from missing m
-        join leat.queue_runs r on r.channel_id = queue and r.state = $DEAD and r.first_id < upper(m.ids)
-            and m.ids && int8range(r.first_id, r.ids[cardinality(r.ids)], '[]')
+        cross join lateral (
+            select * from leat.queue_runs r
+            where r.channel_id = queue and r.state = $DEAD and r.first_id < upper(m.ids)
+              and m.ids && int8range(r.first_id, r.ids[cardinality(r.ids)], '[]')
+            offset 0
+        ) r
         cross join lateral (select range_agg(int8range(i.id, i.id, '[]')) as ids from unnest(r.ids) i (id) where m.ids @> i.id) i
         where i.ids is not null
     ) d;
@@ -177,10 +182,13 @@ begin
         held := leat_core.hold_lanes(queue, dead.keys);
     end if;
     runs := leat_core.split_runs(array(
-        select r.ctid
-        from leat.queue_runs r
-        where r.channel_id = queue and r.state = $DEAD and r.first_id = any (dead.firsts) and (held is null or r.routing_key = any (held))
-        for update skip locked), dead.ids);
+        select r.tid
+        from (select distinct unnest(dead.firsts)) f (id)
+        cross join lateral (
+            select r.ctid as tid from leat.queue_runs r
+            where r.channel_id = queue and r.state = $DEAD and r.first_id = f.id and (held is null or r.routing_key = any (held))
+            for update skip locked
+        ) r), dead.ids);
     if kind = 'message.redriven' then
         select r.* into done, no_room, kept, unroutable from leat_core.redrive_runs(channel, now_, actor, target, runs, ttl) r;
     elsif held is null then
