@@ -283,6 +283,7 @@ test('a replication point is made, paused, moved with a look at the effect, and 
   await detail.getByRole('button', { name: 'Delete' }).click()
   await dialog.getByRole('button', { name: 'Delete' }).click()
   await expect(page.getByText('A replication point stores the offset of a consumer')).toBeVisible()
+  await dialog.getByRole('button', { name: 'Close' }).click()
   await expect(page.getByRole('main')).toBeFocused()
   expect((await broker.api('GET', '/v1/streams/points/points')).points).toEqual([])
 })

@@ -76,20 +76,24 @@ function Change({ of: link }: { of: Schemas['Link'] }) {
   const may = useRights()
   const { source, target, match } = link
   const path = { id: link.id }
+  const load = async (signal: AbortSignal) => {
+    const { enabled, rewriteKey } = await call('get', '/v1/links/{id}', { path }, { signal })
+    return { enabled, rewriteKey: rewriteKey ?? null }
+  }
   return (
     <Command
       allowed={may('configure', source) && may('configure', target)}
       label="Change"
       title={`Change the link from ${source} to ${target}`}
-      load={(signal) => call('get', '/v1/links/{id}', { path }, { signal })}
-      fields={({ enabled, rewriteKey }) => ({ enabled, rewriteKey: rewriteKey ?? null })}
+      load={load}
+      fields={(current) => current}
       edits
       run={async ({ changes }) => {
         await call('patch', '/v1/links/{id}', { path, body: changes })
         return 'The link has changed.'
       }}
     >
-      {({ values: { enabled, rewriteKey }, set }) => (
+      {({ values: { enabled, rewriteKey }, changes, set }) => (
         <>
           <Field name="State" hint="A disabled link copies no messages.">
             <select value={String(enabled)} onChange={(e) => set({ enabled: e.currentTarget.value === 'true' })}>
@@ -98,7 +102,13 @@ function Change({ of: link }: { of: Schemas['Link'] }) {
             </select>
           </Field>
           <RewriteKey value={rewriteKey} onChange={(rewriteKey) => set({ rewriteKey })} />
-          <Plan of={{ links: [{ source, target, match, enabled, rewriteKey: rewriteKey ?? undefined }] }} />
+          <Plan
+            of={changes}
+            applied={async (signal) => {
+              const changed = { ...(await load(signal)), ...changes }
+              return { links: [{ source, target, match, ...changed, rewriteKey: changed.rewriteKey ?? undefined }] }
+            }}
+          />
         </>
       )}
     </Command>
