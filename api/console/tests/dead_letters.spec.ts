@@ -237,7 +237,14 @@ test('more circuits than a list holds are counted, and closed by one request', a
   await broker.api('PUT', '/v1/channels/tenants', { mode: 'fifo' })
   await broker.publish('tenants', ...Array.from({ length: 3 }, (_, n) => ({ routingKey: `tenant-${n}`, payload: n })))
   await broker.fail('tenants', 3, { action: 'deadLetter' })
-  await page.route('**/v1/circuits?*', (route) => route.fallback({ url: route.request().url().replace(/limit=\d+/, 'limit=1') }))
+  await page.route('**/v1/circuits?*', (route) =>
+    route.fallback({
+      url: route
+        .request()
+        .url()
+        .replace(/limit=\d+/, 'limit=1'),
+    }),
+  )
   const commands: string[] = []
   page.on('request', (request) => request.method() === 'POST' && !request.postDataJSON().dryRun && commands.push(request.url()))
   await page.goto('/dead-letters?channel=tenants')
