@@ -74,34 +74,3 @@ begin
     end if;
 end
 $$;
-
--- Returns the waiting runs that have messages with a key, and the number of these messages: all runs, or those that begin from low to high.
--- The planner inlines this function.
-create function leat_core.key_runs(channel leat.channels, key text, low bigint, high bigint)
-returns table (tid tid, first_id bigint, last_id bigint, size integer)
-language sql stable as $$
-    with ranges as materialized (
-        select unnest(case when low is null then leat_core.mixed_ranges(channel.id, key) else int8multirange(int8range(low, high, '[]')) end) as ids
-    )
-    select r.*
-    from generate_series(case when channel.mode = 'fifo' then 9 else least(0, 9 - channel.max_priority) end, 9) k (rank)
-    cross join generate_series(0, 1) d (delayed)
-    cross join lateral (
-        select r.ctid, r.first_id, r.ids[cardinality(r.ids)], cardinality(r.ids)
-        from leat.queue_runs r
-        where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = d.delayed and r.routing_key = key
-          and r.rank = k.rank and r.first_id between coalesce(low, 0) and coalesce(high, 9223372036854775807)
-        offset 0
-    ) r
-    union all
-    select r.*
-    from leat_core.first_mixed_runs(channel.id) f
-    cross join ranges g
-    cross join lateral (
-        select r.ctid, r.first_id, r.ids[cardinality(r.ids)], cardinality(array_positions(r.keys, key))
-        from leat.queue_runs r
-        where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = f.delayed and r.routing_key is null
-          and r.rank = f.rank and r.first_id >= lower(g.ids) and r.first_id < coalesce(upper(g.ids), 9223372036854775807) and key = any (r.keys)
-        offset 0
-    ) r
-$$;

@@ -53,7 +53,8 @@ begin
         runs := array(select r.ctid from leat.queue_runs r where r.ctid = any (runs) and r.routing_key = key);
     end if;
     runs := leat_core.split_off_key(runs, key);
-    return held + (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, runs, data => '{"reason": "cancelled"}')).size;
+    return held + (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, runs,
+        data => jsonb_strip_nulls(jsonb_build_object('reason', 'cancelled', 'continues', nullif(held > 0, false))))).size;
 end
 $$;
 
@@ -107,33 +108,7 @@ declare
     locked tid;
     runs   tid[] := '{}';
 begin
-    for run in
-        with ranges as materialized (
-            select unnest(case when low is null then leat_core.mixed_ranges(channel.id, key) else int8multirange(int8range(low, high, '[]')) end) as ids
-        )
-        select r.*
-        from generate_series(case when channel.mode = 'fifo' then 9 else least(0, 9 - channel.max_priority) end, 9) k (rank)
-        cross join generate_series(0, 1) d (delayed)
-        cross join lateral (
-            select r.ctid as tid, r.first_id, r.ids[cardinality(r.ids)] as last_id
-            from leat.queue_runs r
-            where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = d.delayed and r.routing_key = key
-              and r.rank = k.rank and r.first_id between coalesce(low, 0) and coalesce(high, 9223372036854775807)
-            offset 0
-        ) r
-        union all
-        select r.*
-        from leat_core.first_mixed_runs(channel.id) f
-        cross join ranges g
-        cross join lateral (
-            select r.ctid, r.first_id, r.ids[cardinality(r.ids)]
-            from leat.queue_runs r
-            where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = f.delayed and r.routing_key is null
-              and r.rank = f.rank and r.first_id >= lower(g.ids) and r.first_id < coalesce(upper(g.ids), 9223372036854775807) and key = any (r.keys)
-            offset 0
-        ) r
-        order by first_id
-    loop
+    for run in select * from leat_core.key_runs(channel, key, low, high) r order by r.first_id loop
         select r.ctid into locked from leat.queue_runs r where r.ctid = run.tid for update;
         if locked = run.tid then
             runs := runs || locked;
@@ -172,4 +147,35 @@ begin
         exit when cancelled;
     end loop;
 end
+$$;
+
+-- Returns the waiting runs that have messages with a key, and the number of these messages: all runs, or those that begin from low to high.
+-- The planner inlines this function.
+create function leat_core.key_runs(channel leat.channels, key text, low bigint, high bigint)
+returns table (tid tid, first_id bigint, last_id bigint, size integer)
+language sql stable as $$
+    with ranges as materialized (
+        select unnest(case when low is null then leat_core.mixed_ranges(channel.id, key) else int8multirange(int8range(low, high, '[]')) end) as ids
+    )
+    select r.*
+    from generate_series(case when channel.mode = 'fifo' then 9 else least(0, 9 - channel.max_priority) end, 9) k (rank)
+    cross join generate_series(0, 1) d (delayed)
+    cross join lateral (
+        select r.ctid, r.first_id, r.ids[cardinality(r.ids)], cardinality(r.ids)
+        from leat.queue_runs r
+        where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = d.delayed and r.routing_key = key
+          and r.rank = k.rank and r.first_id between coalesce(low, 0) and coalesce(high, 9223372036854775807)
+        offset 0
+    ) r
+    union all
+    select r.*
+    from leat_core.first_mixed_runs(channel.id) f
+    cross join ranges g
+    cross join lateral (
+        select r.ctid, r.first_id, r.ids[cardinality(r.ids)], cardinality(array_positions(r.keys, key))
+        from leat.queue_runs r
+        where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = f.delayed and r.routing_key is null
+          and r.rank = f.rank and r.first_id >= lower(g.ids) and r.first_id < coalesce(upper(g.ids), 9223372036854775807) and key = any (r.keys)
+        offset 0
+    ) r
 $$;
