@@ -79,7 +79,7 @@ test('no page shows the state from before a command: after a reload, on the way 
   await expect(other.getByRole('table')).toContainText('stocktaking')
   await page.keyboard.press('Escape')
 
-  await runCommand(page, 'Purge', '1 ready', '1 message left the queue')
+  await runCommand(page, 'Purge', 'now 1.', '1 message left the queue')
   const release = await hold(page, '**/v1/schedules?*')
   await page.goBack()
   await expect(page.getByRole('heading', { level: 1 })).toHaveText('Schedules')

@@ -131,7 +131,9 @@ async function checkRequest(
     loaded = usual.tables.filter((label) => !left.includes(label))
     expect.soft(await newEmpties(), `an error is no empty result: ${about}`).toEqual([])
     if (loaded.length > 0 || (await itemsOf(page)) < usual.items) {
-      expect.soft(await page.getByRole('alert').allTextContents(), `an error is shown: ${about}`).toContain('Planted fault.')
+      // During each poll, the page says that it is loading instead.
+      const alert = page.getByRole('alert').filter({ hasText: 'Planted fault.' }).first()
+      await expect.soft(alert, `an error is shown: ${about}`).toBeVisible()
     }
   })
   // A reconciliation has no field omitted. It says in words what it has not checked.

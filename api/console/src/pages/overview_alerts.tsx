@@ -2,7 +2,7 @@ import type { UseQueryResult } from '@tanstack/preact-query'
 import { Link } from 'wouter-preact'
 import { address, type Refusal, type Schemas } from '../api'
 import { count, many, moment } from '../format'
-import { Note } from '../ui/page'
+import { Note, Refused } from '../ui/page'
 import { expecting, ofChannel, type Problem } from './overview_problems'
 import { Trouble } from './overview_trouble'
 
@@ -21,7 +21,7 @@ interface VerdictProps {
 
 /** Says that all is well, or what is not. The broker decides, by the rules that leat doctor and Prometheus use. */
 export function Verdict(verdict: VerdictProps) {
-  const { of, troubled, examination } = verdict
+  const { of, troubled, examination, failed } = verdict
   const { alerts, pauses = [] } = of
   // A pause needs no remark if its row already reports it, or if the wait that it causes is expected.
   const waiting = expecting(of, 'LeatMessagesWait', 'LeatStreamLag')
@@ -50,6 +50,7 @@ export function Verdict(verdict: VerdictProps) {
   return (
     <>
       {calm && <Calm {...verdict} pauses={paused.length} />}
+      {examination?.error && !failed && <Refused error={examination.error} />}
       {others.length > 0 && (
         <Note kind={others.every(({ notice }: Schemas['Alert']) => notice) ? 'warn' : 'bad'}>
           <div class="alerts">
