@@ -61,11 +61,12 @@ func (s *Subscription) holdBack(ctx context.Context, messages []*domain.StreamMe
 	if err := s.loadHeldKeys(ctx); err != nil {
 		return 0, h.postpone(), s.unlessTransient(ctx, err)
 	}
-	before, run := s.firstHeldRun(messages)
+	acksCommit := s.membership.autoCommit.Load()
+	before, run := s.firstHeldRun(messages, acksCommit)
 	if before > 0 {
 		return before, waitCondition{}, nil
 	}
-	if run.Floor > 0 && s.membership.autoCommit.Load() {
+	if run.Floor > 0 && acksCommit {
 		return 0, waitCondition{}, nil // Ack wakes Next
 	}
 	w, err := s.park(ctx, run)
@@ -99,7 +100,7 @@ func (s *Subscription) loadHeldKeys(ctx context.Context) error {
 
 // firstHeldRun returns the index of the first message that seems to be held. If that is 0, it also returns the run that the
 // message begins.
-func (s *Subscription) firstHeldRun(messages []*domain.StreamMessage) (before int, run domain.HeldRun) {
+func (s *Subscription) firstHeldRun(messages []*domain.StreamMessage, acksCommit bool) (before int, run domain.HeldRun) {
 	h, member := s.heldKeys, s.membership
 	if len(h.keys) == 0 {
 		return len(messages), run
@@ -126,7 +127,7 @@ func (s *Subscription) firstHeldRun(messages []*domain.StreamMessage) (before in
 			return 0, run
 		case run.Messages == nil:
 			run = domain.HeldRun{Stream: member.stream, Point: member.point, Actor: member.actor, Generation: member.pointGeneration, Lease: lease}
-			if sh.committedUpTo < sh.sentUpTo && (sh.ackedUpTo < sh.sentUpTo || !member.autoCommit.Load()) {
+			if sh.committedUpTo < sh.sentUpTo && (sh.ackedUpTo < sh.sentUpTo || !acksCommit) {
 				run.Floor = sh.sentUpTo
 			}
 		}

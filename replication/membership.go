@@ -368,6 +368,8 @@ func (m *membership) terminationError(cursors []cursorState) error {
 		return domain.NewError(domain.ChannelNotFound, "Stream %s was deleted.", m.stream)
 	case c.Generation == 0:
 		return domain.NewError(domain.PointNotFound, "Point %s of stream %s was deleted.", m.point, m.stream)
+	case c.Generation != m.pointGeneration && m.holdsKeys:
+		return domain.NewError(domain.PointMoved, "Point %s holds another key, or was reset or changed: connect again to read from its offset.", m.point)
 	case c.Generation != m.pointGeneration:
 		return pointMovedError(m.point)
 	case !m.inGroup && c.Lease < m.memberNumber:

@@ -412,6 +412,19 @@ func TestDeletedUnderItsConsumers(t *testing.T) {
 	declare(t, ch, "q", nil) // the late ack has not closed the channel
 }
 
+func TestQueueOfHeldKeysStays(t *testing.T) {
+	t.Parallel()
+	b := start(t)
+	must := func(_ any, err error) { require.NoError(t, err) }
+	must(b.DeclareChannel(t.Context(), "s", api.ChannelSpec{Kind: "stream"}))
+	must(b.DeclareChannel(t.Context(), "parked", api.ChannelSpec{Mode: "fifo"}))
+	must(b.DeclarePoint(t.Context(), "s", "p", api.PointSpec{}))
+	must(b.AlterPoint(t.Context(), "s", "p", api.PointPatch{ParkIn: new("parked")}))
+	_, err := b.channel(t).QueueDelete("parked", false, false, false)
+	require.ErrorContains(t, err, "in use")
+	require.ErrorContains(t, b.channel(t).QueueBind("parked", "#", "amq.topic", false, nil), "belongs to point p")
+}
+
 func TestReturnsAndAlternateExchange(t *testing.T) {
 	t.Parallel()
 	ch := start(t).channel(t)

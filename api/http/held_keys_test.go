@@ -235,3 +235,17 @@ func TestHoldKeysInAConfiguration(t *testing.T) {
 	require.Equal(t, 1, s.heldKeys())
 	s.requireStreamsMatchLog(t)
 }
+
+func TestHoldingKeysNeedsMoreThanPublishing(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.declare("s", versionedStream)
+	s.declare("parked", `{"mode":"fifo"}`)
+	s.must(201, "PUT", pointP, "")
+	bob := s.user("bob", "application", may("s", "consume"), may("parked", "publish"))
+	bob.must(403, "PATCH", pointP, `{"parkIn":"parked"}`)
+	bob.must(200, "PATCH", pointP, `{"parkIn":"parked","holdKeys":false}`)
+	bob.must(200, "PATCH", pointP, `{"parkIn":"parked"}`)
+	bob.must(403, "PATCH", pointP, `{"holdKeys":true}`)
+	s.user("eve", "application", may("s", "consume"), may("parked", "consume")).must(200, "PATCH", pointP, `{"holdKeys":true}`)
+}

@@ -7,11 +7,13 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/api/access"
 	"leat/api/internal/entry"
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/priority"
+	"leat/eventstore/spec"
 	"leat/eventstore/supervise"
 )
 
@@ -81,6 +83,9 @@ func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 			return err
 		}
 	}
+	if err := s.authorizeHolding(c, patch); err != nil {
+		return err
+	}
 	settings := commands.PointPatch{
 		Match: patch.Match, MaxAttempts: patch.MaxAttempts, ParkIn: patch.ParkIn, Retry: patch.Retry, Partitions: patch.Partitions, SingleActive: patch.SingleActive,
 		ExpectedWait: (*time.Duration)(patch.ExpectedWait), HoldKeys: patch.HoldKeys,
@@ -95,6 +100,28 @@ func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 		c.mayHaveCommitted = true
 	}
 	return s.Points.Pause(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), *patch.Paused)
+}
+
+// authorizeHolding checks the right to begin holding keys in a queue. That restricts the queue's settings, which is not for
+// someone who may only publish to it.
+func (s *server) authorizeHolding(c *call, patch api.PointPatch) error {
+	const need = access.Consume | access.Configure
+	if patch.HoldKeys == nil && patch.ParkIn == nil || patch.HoldKeys != nil && !*patch.HoldKeys {
+		return nil
+	}
+	point, err := s.Queries.Point(c.ctx(), c.nameParam(), c.pathParam("point"))
+	if err != nil {
+		return err
+	}
+	name := *cmp.Or(patch.ParkIn, &point.ParkIn)
+	staysAsItIs := name == point.ParkIn && (point.HoldKeys || patch.HoldKeys == nil)
+	if name == "" || staysAsItIs || s.hasRight(c, need, name) {
+		return nil
+	}
+	if queue, err := s.Queries.Channel(c.ctx(), name); err != nil || queue.Mode != spec.FIFO {
+		return err
+	}
+	return s.authorize(c, need, name)
 }
 
 var failPointDoc = operation{

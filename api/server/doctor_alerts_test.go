@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"leat/eventstore"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -40,6 +41,15 @@ func TestDoctorNamesARetryingPoint(t *testing.T) {
 	execute(t, pool, `select leat.commit_point('s', 'single', 0, 0)`)
 	execute(t, pool, `select leat.fail_point('s', 'group', 0, 'again') from generate_series(1, 3)`)
 	require.Empty(t, notices(time.Hour), "one point has moved on, and the other has stopped")
+}
+
+func TestDoctorCountsHeldKeys(t *testing.T) {
+	t.Parallel()
+	var d doctor
+	d.alertState.Points = []eventstore.Point{{Stream: "s", Name: "free", HoldKeys: true}, {Stream: "s", Name: "p", ParkIn: "parked", HeldKeys: 2}}
+	require.True(t, d.reportHeldKeys())
+	require.Len(t, d.checks, 1)
+	require.Equal(t, "point p of stream s holds 2 keys, whose messages wait in queue parked", d.checks[0].Detail)
 }
 
 func TestDoctorNoticesThatNoBrokerIsAlive(t *testing.T) {

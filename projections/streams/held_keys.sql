@@ -2,9 +2,19 @@
 -- or a dead letter that is not skipped. There is no other state. Each function is one statement, because a message that changes
 -- its state between two snapshots could be missed in both.
 
+-- Returns what a queue has in flight. With a range instead of an equality, only the index runs_leased has this order, so the plan
+-- cannot fall back on the leases of all queues.
+create function leat_core.leased_copies(queue integer) returns table (routing_key text, headers jsonb)
+language sql stable as $$
+    select r.routing_key, r.headers from leat.queue_runs r
+    where r.channel_id between queue and queue and r.state = $IN_FLIGHT and r.first_id > 0
+    order by r.channel_id, r.delivery
+    offset 0
+$$;
+
 -- Returns the keys that a queue holds. The cost follows the keys, and not their messages.
 create function leat_core.held_keys(queue integer) returns setof text
-language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set enable_sort = off set jit = off
 set plan_cache_mode = force_generic_plan as $$
 begin
     return query
@@ -23,7 +33,7 @@ begin
     from (
         select w.key from waiting w
         union all
-        select r.routing_key from leat_core.leased_runs(queue, null) r
+        select r.routing_key from leat_core.leased_copies(queue) r
         union all
         select c.routing_key from leat.circuits c cross join lateral (select from leat_core.runs_behind(c) limit 1) d where c.channel_id = queue
         union all
@@ -37,7 +47,7 @@ $$;
 -- A point that has gone back for a restored read model passes messages from before the first parked one. The read model may
 -- have them already, which only its projector can tell, so they are not held.
 create function leat_core.holds_back(queue integer, key text, place bigint) returns boolean
-language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set enable_sort = off set jit = off
 set plan_cache_mode = force_generic_plan as $$
 begin
     return exists (
@@ -46,7 +56,7 @@ begin
             select r.headers from leat.queue_runs r
             where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key = key
             union all
-            select r.headers from leat_core.leased_runs(queue, null) r where r.routing_key = key
+            select r.headers from leat_core.leased_copies(queue) r where r.routing_key = key
             union all
             select r.headers
             from leat.circuits c
@@ -68,7 +78,8 @@ $$;
 
 -- Returns the lowest offset below a bound whose parked copy was acked after a position, or null. It examines 1,000 acks.
 create function leat_core.first_repaired(p leat.points, after bigint, below bigint) returns bigint
-language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
+set plan_cache_mode = force_custom_plan as $$ -- locks no earlier partition of the log
 declare
     queue integer := leat_core.parking_queue(p);
 begin
