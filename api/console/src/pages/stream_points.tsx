@@ -12,7 +12,7 @@ import { Content } from '../ui/payload'
 import { Place, Trimmed } from '../ui/place'
 import { Table } from '../ui/table'
 import { Taken } from '../ui/taken'
-import { Ago, channelPath, MessageLink } from '../ui/value'
+import { Ago, ChannelLink, channelPath, MessageLink } from '../ui/value'
 import { disconnected, NextMessages, Reset, stillPaused } from './point_reset'
 import { PointWait } from './point_wait'
 
@@ -72,9 +72,10 @@ const loadOf =
 
 const haltOf = (point: Point) => (point.stoppedAt ? 'stopped' : 'paused')
 
-function stateOf(point: Point): string | undefined {
+function stateOf(point: Point): string {
   const retry = point.retrying?.[0]
-  return point.paused ? `${haltOf(point)}: ${point.paused}` : retry && `retrying offset ${count(retry.offset)}`
+  const halt = point.paused ? `${haltOf(point)}: ${point.paused}` : retry && `retrying offset ${count(retry.offset)}`
+  return [point.heldKeys && `holds ${many(point.heldKeys, 'key')}`, halt].filter(Boolean).join('; ')
 }
 
 function Retry({ of: retry, point }: { of: Schemas['PointRetry']; point: Point }) {
@@ -161,6 +162,12 @@ function Detail({ point }: { point: Point }) {
       {point.retrying?.map((retry) => (
         <Retry key={retry.partition} of={retry} point={point} />
       ))}
+      {point.heldKeys && point.parkIn && (
+        <Note kind="warn">
+          The point holds {many(point.heldKeys, 'key')}, whose messages wait in <ChannelLink name={point.parkIn} /> until a
+          consumer has applied them. Other keys go on.
+        </Note>
+      )}
       {point.expectedWait && <p>Messages may wait for {point.expectedWait} before an alert fires.</p>}
       {point.match && <p>The readers get only messages {describeMatch(point.match)}.</p>}
       {point.singleActive && partitions.length === 0 && <p>One reader is active. Any others wait, and are not listed.</p>}
