@@ -64,7 +64,7 @@ begin
     if key is null then
         waiting := (select coalesce(sum(cardinality(r.ids)), 0) from leat.queue_runs r where r.channel_id = queue and r.state <= $DELAYED);
     else
-        waiting := (select coalesce(sum(r.size), 0) from leat_core.key_runs(channel, key, null, null) r);
+        waiting := (select coalesce(sum(r.size), 0) from leat_core.runs_with_key(channel, key, null, null) r);
     end if;
     held := 0;
     if channel.mode = 'fifo' then

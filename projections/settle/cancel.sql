@@ -108,7 +108,7 @@ declare
     locked tid;
     runs   tid[] := '{}';
 begin
-    for run in select * from leat_core.key_runs(channel, key, low, high) r order by r.first_id loop
+    for run in select * from leat_core.runs_with_key(channel, key, low, high) r order by r.first_id loop
         select r.ctid into locked from leat.queue_runs r where r.ctid = run.tid for update;
         if locked = run.tid then
             runs := runs || locked;
@@ -151,7 +151,7 @@ $$;
 
 -- Returns the waiting runs that have messages with a key, and the number of these messages: all runs, or those that begin from low to high.
 -- The planner inlines this function.
-create function leat_core.key_runs(channel leat.channels, key text, low bigint, high bigint)
+create function leat_core.runs_with_key(channel leat.channels, key text, low bigint, high bigint)
 returns table (tid tid, first_id bigint, last_id bigint, size integer)
 language sql stable as $$
     with ranges as materialized (
