@@ -1,1 +1,0 @@
-import{Note as e,a,count as n}from"./index.js";function r({of:r=[],children:i}){let t=r.map(e=>e?.map(n).join(` to `));return t.length===0?null:a(e,{kind:`warn`,children:[`Positions `,t.join(`, `),` are missing from the log. `,i]})}export{r as Gaps};

@@ -1,0 +1,1 @@
+import{$ as e,a,count as n}from"./index.js";function r({done:r,all:i}){return a(e,{children:[a(`progress`,{...i?{value:r,max:i}:{},"aria-label":`Progress`}),` `,n(r),` `,!!i&&`of ${n(i)}`]})}function i({of:e}){return a(`input`,{type:`hidden`,name:`total`,value:e})}var t=e=>Number(e.get(`total`));export{r as Progress,i as Total,t as totalOf};

@@ -1,0 +1,1 @@
+import{Note as e,a as t,useOutdated as n}from"./index.js";function r({children:r}){return n(!0),t(e,{kind:`warn`,children:r})}export{r as Taken};
