@@ -89,6 +89,8 @@ func TestLongCommandsEndWithTheirUsersAccess(t *testing.T) {
 		"/v1/queues/orders/dead-letters/return":  `{"all":true}`,
 		"/v1/queues/orders/dead-letters/purge":   `{"all":true}`,
 		"/v1/queues/orders/purge":                `{}`,
+		"/v1/queues/orders/restore":              `{"ids":[1]}`,
+		"/v1/queues/orders/circuits/close-all":   `{"allPages":true}`,
 		"/v1/erase":                              `{"routingKey":"ann"}`,
 		"/v1/find":                               `{"routingKey":"ann"}`,
 	} {

@@ -99,7 +99,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/circuits", access.Recover | access.Read, s.listCircuits, listCircuitsDoc},
 		{post, "/v1/queues/{name}/circuits/open", access.Recover, s.openCircuit, openCircuitDoc},
 		{post, "/v1/queues/{name}/circuits/close", access.Recover, s.closeCircuit, closeCircuitDoc},
-		{post, "/v1/queues/{name}/circuits/close-all", access.Recover, s.closeCircuits, closeCircuitsDoc},
+		{post, "/v1/queues/{name}/circuits/close-all", access.Recover, s.untilRevoked(s.closeCircuits), closeCircuitsDoc},
 		{post, "/v1/queues/{name}/circuits/{routingKey}/open", access.Recover, s.openCircuit, openCircuitByPathDoc},
 		{post, "/v1/queues/{name}/circuits/{routingKey}/close", access.Recover, s.closeCircuit, closeCircuitByPathDoc},
 
