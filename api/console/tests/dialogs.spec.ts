@@ -349,4 +349,15 @@ test('a running command keeps its dialog, and the next one begins with the form'
   await broker.publish('escapes', { payload: 2 }, { payload: 3 })
   await page.getByRole('button', { name: 'Purge' }).click()
   await expect(dialog).toContainText('now 2.')
+
+  // The broker hangs.
+  await page.clock.install()
+  const answer = await hold(page, '**/purge')
+  await dialog.getByRole('button', { name: 'Purge' }).click()
+  await expect(dialog.getByRole('button', { name: 'Cancel' })).toBeDisabled()
+  await page.clock.runFor(11_000)
+  await expect(dialog).toContainText('may still be carried out')
+  await dialog.getByRole('button', { name: 'Close' }).click()
+  await expect(dialog).toHaveCount(0)
+  answer()
 })

@@ -4,7 +4,7 @@
 import { type ComponentChildren, createContext, type VNode } from 'preact'
 import { type Dispatch, type StateUpdater, useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks'
 import type { Refusal, Schemas } from '../api'
-import { refresh } from '../live'
+import { refresh, useOverdue } from '../live'
 import { Session } from '../rights'
 import { Copy } from './copy'
 import { type Form, useForm } from './form'
@@ -109,6 +109,7 @@ function Dialog({ props, gone, onClosed }: Opened & { onClosed: () => void }) {
   const [text, progress] = useState<ComponentChildren>()
   const [outdated, report] = useOutdatedParts()
   const done = result !== undefined
+  const late = useOverdue(!!running && !stoppable) // a broker that hangs must not hold the page for ever
   const type = (result as VNode | undefined)?.type
   const { close, modal } = useModal(!!running || type === Secret, onClosed)
 
@@ -160,9 +161,14 @@ function Dialog({ props, gone, onClosed }: Opened & { onClosed: () => void }) {
         )}
         <footer>
           {running && <div role="status">{text ?? 'Running…'}</div>}
+          {late && <Note>If you close this dialog, the command may still be carried out, and you will not see its result.</Note>}
           {error ? <Failure error={error} /> : fault ? <Refused error={fault} /> : overtaken && <Overtaken />}
-          <button type="button" disabled={running && !stoppable} onClick={() => (running ? running.abort() : close())}>
-            {running && stoppable ? 'Stop' : done ? 'Close' : first.label.startsWith('Cancel') ? 'Go back' : 'Cancel'}
+          <button
+            type="button"
+            disabled={running && !stoppable && !late}
+            onClick={running && stoppable ? () => running.abort() : close}
+          >
+            {running && stoppable ? 'Stop' : done || late ? 'Close' : first.label.startsWith('Cancel') ? 'Go back' : 'Cancel'}
           </button>
           {!done && (
             <button
