@@ -142,6 +142,8 @@ class Selection:
             self.clients |= {client} if client and not file.endswith("_test.go") else set()
         if file.endswith(".py") and client != "python":
             self.others.add(".ci/clients lint")
+        if file == "api/client/typescript/src/duration.ts":  # the console's build includes it
+            self.others.add(".ci/console check")
 
     def add_to_package(self, file: str, package: str) -> None:
         if file.endswith(".go"):
@@ -178,6 +180,8 @@ def select(files: Iterable[str]) -> Selection:
     """
     >>> select(["api/client/typescript/src/inbox.ts", "docs/guides/tour.md"]).commands()[1:]
     ['.ci/clients typescript && .ci/smoke docs/guides/tour.md']
+    >>> select(["api/client/typescript/src/duration.ts"]).commands()[1:]
+    ['.ci/clients typescript', '.ci/console check']
     >>> select(["docs/examples/gorm/web.go"]).commands()[1:]
     ['.ci/shops']
     >>> changed_test = select(["eventstore/seal_test.go"])
