@@ -17,4 +17,6 @@ type Returned struct {
 	At   time.Time `json:"at"`
 	From string    `json:"from,omitempty" doc:"the error queue; absent if the user may not read it"`
 	To   string    `json:"to,omitempty" doc:"the queue that has got it; absent if the user may not read it"`
+
+	Moved bool `json:"moved,omitempty" doc:"the operator has named that queue, so the message need not have failed there"`
 }

@@ -22,7 +22,7 @@ func (s *server) returnedOf(c *call, r *queries.Returned) *api.Returned {
 	if r == nil {
 		return nil
 	}
-	returned := &api.Returned{By: r.By, At: r.At.UTC()}
+	returned := &api.Returned{By: r.By, At: r.At.UTC(), Moved: r.Moved}
 	if s.hasRight(c, access.Read, r.From) {
 		returned.From = r.From
 	}

@@ -146,6 +146,7 @@ func TestAfterAMoveTheMovedMessageDecides(t *testing.T) {
 	moved := s.poll("billing-2", 1)[0]
 	returned := s.flow(moved.MessageID, "scope=descendants").Messages[0].Returned
 	require.Equal(t, []string{"errors", "billing-2"}, []string{returned.From, returned.To})
+	require.True(t, returned.Moved)
 	for _, direct := range []bool{false, true} {
 		require.Equal(t, []api.ReconciledApart{{Reason: "underWay", Channel: "billing-2", Messages: 1}}, reconcile(direct).Apart)
 	}

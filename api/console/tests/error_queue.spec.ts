@@ -212,7 +212,7 @@ test('the overview and the dead letters name an error queue, and advise no consu
 })
 
 test('messages that a framework has published move to a named queue', async ({ page, broker }) => {
-  await declare(broker, { 'move.errors': {}, 'move.work': {} })
+  await declare(broker, { 'move.errors': {}, 'move.work': {}, 'move.mails': movesTo('move.errors') })
   const [id] = await broker.publish('move.errors', { payload: 1 }, { payload: 2 }, { payload: 3 })
   const dialog = page.getByRole('dialog')
   const move = async (name: string) => {
@@ -229,4 +229,10 @@ test('messages that a framework has published move to a named queue', async ({ p
   await expect(dialog).toContainText('2 messages moved to move.work.')
   await expectAccessible(page)
   expect([await readyIn(broker, 'move.errors'), await readyIn(broker, 'move.work')]).toEqual([0, 3])
+
+  const failed = await failIn(broker, 'move.mails', 'no such mailbox')
+  await broker.api('POST', '/v1/queues/move.errors/dead-letters/return', { all: true, to: 'move.work' })
+  await page.goto(`/messages/${failed}`)
+  await expect(summaryOf(page)).toContainText('test moved it from there')
+  await expect(lineageOf(page)).toHaveText([/move.mails failed/, /move.errors moved/, /move.work ready moved here/])
 })

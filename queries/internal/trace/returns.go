@@ -14,6 +14,7 @@ type Returned struct {
 	By       string
 	At       time.Time
 	From, To string
+	Moved    bool // the operator has named the queue
 }
 
 // describeReturns sets Returned for those of the given members that a return has removed or created. The move of a message
@@ -30,7 +31,7 @@ func (f *family) describeReturns(ctx context.Context, members []*lineageNode) er
 	}
 	for _, r := range left {
 		for _, c := range moves[r.ID] {
-			r.Returned = &Returned{By: r.departure.actor, At: r.departure.at, From: r.Channel, To: c.Channel}
+			r.Returned = &Returned{By: r.departure.actor, At: r.departure.at, From: r.Channel, To: c.Channel, Moved: r.departure.isMove}
 			c.Returned = r.Returned
 		}
 	}

@@ -2937,6 +2937,8 @@ Returned = TypedDict(
         "by": "NotRequired[str]",
         # the error queue; absent if the user may not read it
         "from": "NotRequired[str]",
+        # the operator has named that queue, so the message need not have failed there
+        "moved": "NotRequired[bool]",
         # the queue that has got it; absent if the user may not read it
         "to": "NotRequired[str]",
     },

@@ -9,7 +9,7 @@ import { dataOf, type Event } from '../ui/event'
 import { Loading, Note, Page, Refused, Response, Section } from '../ui/page'
 import { Content, isErased } from '../ui/payload'
 import { Facts } from '../ui/table'
-import { Ago, ChannelLink, channelPath, deadKinds, gist, leftByReturn, MessageLink, State, Trace } from '../ui/value'
+import { Ago, ChannelLink, channelPath, deadKinds, gist, leftByReturn, MessageLink, State, Trace, verbOf } from '../ui/value'
 import { Commands } from './message_commands'
 import { MessageFlow } from './message_flow'
 import { Arrival, Forward, Return } from './message_forwarded'
@@ -320,7 +320,9 @@ function Family({ of: members, here }: { of: Member[]; here: number }) {
             <span class="name">{m.channel}</span>
           </Link>{' '}
           {m.state && <State of={m.state} cancelled={m.events.some(cancels)} moved={m} />}{' '}
-          <small>{m.cause === 'redrive' && m.returned ? 'returned here' : (causes[m.cause ?? ''] ?? 'origin')}</small>
+          <small>
+            {m.cause === 'redrive' && m.returned ? `${verbOf(m.returned)} here` : (causes[m.cause ?? ''] ?? 'origin')}
+          </small>
           {m.nextCopies && (
             <>
               {' '}

@@ -8,7 +8,7 @@ import { write } from '../json'
 import { Destination, WhyForwarded } from '../ui/forwarded'
 import { lazy } from '../ui/lazy'
 import { Loading, Note, Refused, Response, Section } from '../ui/page'
-import { hasWaited, MessageLink, State, Why } from '../ui/value'
+import { hasWaited, MessageLink, State, verbOf, Why } from '../ui/value'
 import { beginOf, endOf, type Step, stepsOf, unfinished } from './message_flow_steps'
 
 const FlowGraph = lazy(() => import('./message_flow_graph'))
@@ -148,7 +148,8 @@ function Fate({ of: { reason, forwarded, returned, via } }: { of: Schemas['FlowM
     <>
       {returned && via === 'redrive' && (
         <div>
-          returned{returned.by && ` by ${returned.by}`} from {returned.from ?? 'an error queue'}
+          {verbOf(returned)}
+          {returned.by && ` by ${returned.by}`} from {returned.from ?? 'an error queue'}
         </div>
       )}
       {forwarded && !hasWaited(forwarded) ? (

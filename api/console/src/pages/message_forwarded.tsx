@@ -1,6 +1,6 @@
 import type { Schemas } from '../api'
 import { Destination, WhyForwarded } from '../ui/forwarded'
-import { Ago, ChannelLink, hasWaited, MessageLink } from '../ui/value'
+import { Ago, ChannelLink, hasWaited, MessageLink, verbOf } from '../ui/value'
 
 type Member = Schemas['LineageMessage']
 
@@ -40,8 +40,8 @@ export function Forward({ of: forwarded, queue, at, copies }: ForwardProps) {
       {forwarded.outcome === 'retrying' ? ', to retry it later.' : '.'}{' '}
       {forwarded.outcome === 'returned' && (
         <>
-          {returned?.by ?? 'Somebody'} returned it from there {returned && <Ago at={returned.at} />}. Its lineage shows what
-          became of it.
+          {returned?.by ?? 'Somebody'} {verbOf(returned)} it from there {returned && <Ago at={returned.at} />}. Its lineage shows
+          what became of it.
         </>
       )}
     </>
@@ -49,10 +49,11 @@ export function Forward({ of: forwarded, queue, at, copies }: ForwardProps) {
 }
 
 /** Says who has returned a message, from where, and to where. */
-export function Return({ of: { by, at, from, to }, as }: { of: Schemas['Returned']; as?: Member }) {
+export function Return({ of, as }: { of: Schemas['Returned']; as?: Member }) {
+  const { by, at, from, to } = of
   return (
     <>
-      {by ?? 'Somebody'} returned it from {from ? <ChannelLink name={from} /> : 'an error queue'} to{' '}
+      {by ?? 'Somebody'} {verbOf(of)} it from {from ? <ChannelLink name={from} /> : 'an error queue'} to{' '}
       {to ? <ChannelLink name={to} /> : 'another queue'} <Ago at={at} />
       {as && (
         <>

@@ -6,7 +6,7 @@ import { write } from '../json'
 import { queries } from '../live'
 import { colourOf, dataOf, type Event, Happened } from '../ui/event'
 import { Destination } from '../ui/forwarded'
-import { ChannelLink, MessageLink, Stack } from '../ui/value'
+import { ChannelLink, MessageLink, Stack, verbOf } from '../ui/value'
 
 type Member = Schemas['LineageMessage']
 
@@ -102,8 +102,8 @@ function Source({ of: { parentMessageId: parent, cause, returned } }: { of: Memb
       )}
       {cause === 'redrive' && returned && (
         <>
-          , returned{returned.by && ` by ${returned.by}`} from{' '}
-          {returned.from ? <ChannelLink name={returned.from} /> : 'an error queue'}
+          , {verbOf(returned)}
+          {returned.by && ` by ${returned.by}`} from {returned.from ? <ChannelLink name={returned.from} /> : 'an error queue'}
         </>
       )}
     </>

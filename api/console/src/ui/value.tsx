@@ -123,11 +123,14 @@ type Moved = Pick<Schemas['LineageMessage'], 'forwarded' | 'returned' | 'cause'>
 /** Reports whether a return has removed a message from an error queue. The message that it has created is marked too. */
 export const leftByReturn = (moved?: Moved): boolean => !!moved?.returned && (moved.cause ?? moved.via) === 'deadLetter'
 
+/** A return to a queue that the operator has named is called a move. */
+export const verbOf = (returned?: Schemas['Returned']): string => (returned?.moved ? 'moved' : 'returned')
+
 function wordsOf(state: string, moved?: Moved): [text: string, colour: string] {
   if (moved?.forwarded) {
     return forwards[hasWaited(moved.forwarded) ? 'delayed' : moved.forwarded.outcome]
   }
-  return leftByReturn(moved) ? ['returned', 'gone'] : (states[state] ?? [state, 'gone'])
+  return leftByReturn(moved) ? [verbOf(moved?.returned), 'gone'] : (states[state] ?? [state, 'gone'])
 }
 
 /** The state of a message or a circuit, in words and in its colour. */

@@ -36,10 +36,17 @@ func forwardedReason(f *api.Forwarded) string {
 	return reasonText(f.Reason, f.Error, "")
 }
 
+func returnVerb(r *api.Returned) string {
+	if r.Moved {
+		return "moved"
+	}
+	return "returned"
+}
+
 func returnedToText(r *api.Returned) string {
-	return "returned to " + terminalSafe(cmp.Or(r.To, hiddenChannel))
+	return returnVerb(r) + " to " + terminalSafe(cmp.Or(r.To, hiddenChannel))
 }
 
 func returnedFromText(r *api.Returned) string {
-	return "returned from " + terminalSafe(cmp.Or(r.From, hiddenChannel))
+	return returnVerb(r) + " from " + terminalSafe(cmp.Or(r.From, hiddenChannel))
 }

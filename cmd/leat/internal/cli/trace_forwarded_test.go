@@ -37,4 +37,8 @@ func TestTraceSaysWhoReturnedAMessage(t *testing.T) {
 	require.Equal(t, "returned from errors, as a copy of 7", describeEvent(back, arrived))
 	require.Equal(t, "redriven to another channel", describeEvent(back, left), "it may be redriven later")
 	require.Equal(t, "returned from errors, as a copy of 7", flowSource(api.FlowMessage{Via: "redrive", ParentMessageID: 7, Returned: r}))
+
+	r.Moved = true
+	require.Equal(t, "moved to mails", describeEvent(api.LineageMessage{Cause: "deadLetter", Returned: r}, left))
+	require.Equal(t, "moved from errors, as a copy of 7", describeEvent(back, arrived))
 }
