@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"testing"
+	"time"
 
 	"github.com/coder/websocket"
 	"github.com/stretchr/testify/require"
@@ -167,6 +168,22 @@ func TestHeldKeysAfterARestore(t *testing.T) {
 	requireOffsets(t, conn, 2)
 	sendFrames(t, conn, `{"type":"autoCommit"}`, `{"type":"ack","offset":2}`)
 	requireOffsets(t, conn, 5)
+}
+
+// A held key can park thousands of messages between those of other keys. A projector's check reads all their events, and would
+// take minutes if its cost were quadratic.
+func TestManyParkedOffsetsAreWaivedQuickly(t *testing.T) {
+	t.Parallel()
+	s := setupHolding(t, `{}`)
+	_, err := s.pool.Exec(t.Context(), `insert into leat.events (kind, at, channel_id, data)
+		select 'point.altered', now(), p.channel_id,
+			jsonb_build_object('point', 'old', 'outcome', 'parked', 'failures', jsonb_build_object('offset', 2 * n))
+		from leat.points p, generate_series(1, 20000) n`)
+	require.NoError(t, err)
+	began := time.Now()
+	require.Equal(t, "20000", s.sql(`select count(*)::text
+		from leat.points p, unnest(leat_core.waived_offsets(jsonb_populate_record(p, '{"name":"old"}'), 0))`))
+	require.Less(t, time.Since(began), 15*time.Second)
 }
 
 func TestQueueOfHeldKeysLosesNothing(t *testing.T) {

@@ -11,9 +11,10 @@ create function leat_core.waived_offsets(p leat.points, after bigint, is_empty b
 returns int8multirange
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off as $$
 declare
-    waived int8multirange := '{}';
-    former int8multirange := '{}'; -- waived before the unchecked resets
-    e      record;
+    waived   int8multirange := '{}';
+    former   int8multirange := '{}'; -- waived before the unchecked resets
+    given_up int8range[] := '{}';    -- not in waived yet: each addition copies that, and a held key parks many messages
+    e        record;
 begin
     for e in
         select r.kind, (r.data ->> 'next')::bigint as next, (r.data #>> '{failures,offset}')::bigint as failed,
@@ -26,12 +27,17 @@ begin
           and (r.kind <> 'point.altered' or r.data ->> 'outcome' in ('parked', 'skipped') or r.data ?& '{floatsAt,lostBelow}')
         order by r.position
     loop
+        if e.kind = 'point.altered' and e.lost_below is null then
+            given_up := given_up || int8range(e.failed, e.failed + 1);
+            continue;
+        end if;
+        waived := waived + int8multirange(variadic given_up);
+        given_up := '{}';
         if e.kind = 'point.reset' and e.is_first then
             former := waived;
         end if;
         waived := case e.kind
             when 'point.altered' then waived + int8multirange(case
-                when e.lost_below is null then int8range(e.failed, e.failed + 1)
                 when e.floats_at <> 'null' or is_empty or waived @> e.lost_from - 1 then int8range(e.lost_from, e.lost_below)
                 else 'empty'
             end)
@@ -39,7 +45,7 @@ begin
             else waived - int8multirange(int8range(e.next, null))
         end;
     end loop;
-    return case when undone then former else waived end;
+    return case when undone then former else waived + int8multirange(variadic given_up) end;
 end
 $$;
 
