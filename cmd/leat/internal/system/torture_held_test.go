@@ -204,7 +204,9 @@ func (p *parcels) finish() {
 		var err error
 		point, err = bounded(p.Context(), func(ctx context.Context) (api.Point, error) { return p.clients[0].Point(ctx, heldStream, heldPoint) })
 		return err == nil && point.Next == point.End && point.HeldKeys == 0
-	}, 2*timeout, 200*time.Millisecond, sight(func() string { return fmt.Sprintf("the parcels are not all applied: %+v\n%s", point, p.oldest(heldParking)) }))
+	}, 2*timeout, 200*time.Millisecond, sight(func() string {
+		return fmt.Sprintf("the parcels are not all applied: %+v\n%s", point, p.oldest(heldParking))
+	}))
 }
 
 func (p *parcels) check() {
