@@ -81,8 +81,10 @@ func (t *torture) startParcels(operating, reading context.Context, operators, re
 
 func (p *parcels) declare() *inbox.Inbox {
 	p.Helper()
-	c := p.clients[0]
-	for name, spec := range map[string]api.ChannelSpec{heldStream: {Kind: "stream"}, heldParking: {Mode: "fifo", Policy: torturePolicy()}} {
+	c, policy := p.clients[0], torturePolicy()
+	// A point refuses to hold keys in a queue with a TTL or a limit, which make test-hostile adds where a declaration names none.
+	policy.MessageTTL, policy.Limit.Messages = new(api.Duration(0)), new(int64(0))
+	for name, spec := range map[string]api.ChannelSpec{heldStream: {Kind: "stream"}, heldParking: {Mode: "fifo", Policy: policy}} {
 		_, err := c.DeclareChannel(p.Context(), name, spec)
 		require.NoError(p, err)
 	}
