@@ -46,10 +46,14 @@ func sqlLoops() []sqlLoop {
 			leat.log_id(), leat.settled_position(), leat.make_partitions();`},
 		{name: "limit", setup: queue(roomy), body: publish},
 		{name: "savepoints", setup: queue(roomy), body: `begin ` + publish + ` perform 1 / (n % 2); exception when division_by_zero then null; end;`},
-		{name: "repeatable read", setup: queue(roomy) + `set default_transaction_isolation = 'repeatable read'`, body: publish,
-			grows: "Repeatable read and serializable", beside: true},
-		{name: "links", setup: fifo + exchange + `select leat.declare_link('x', c, 'exact', '') from unnest('{q,also}'::text[]) c`,
-			body: `perform leat.publish_batch('x', array['1', '2']);`},
+		{
+			name: "repeatable read", setup: queue(roomy) + `set default_transaction_isolation = 'repeatable read'`, body: publish,
+			grows: "Repeatable read and serializable", beside: true,
+		},
+		{
+			name: "links", setup: fifo + exchange + `select leat.declare_link('x', c, 'exact', '') from unnest('{q,also}'::text[]) c`,
+			body: `perform leat.publish_batch('x', array['1', '2']);`,
+		},
 		{name: "dropOldest", setup: dropping, body: publish},
 		{name: "deadLetterOldest", setup: queue(`"limit_bytes": 10, "overflow": "deadLetterOldest"`), body: publish},
 		{name: "evict delayed", setup: dropping, body: delay, grows: "Evicting delayed messages"},

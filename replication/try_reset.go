@@ -2,6 +2,7 @@ package replication
 
 import (
 	"context"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -22,13 +23,13 @@ func (p *Points) TryReset(
 	if err := validatePointArgs(actor, stream, point); err != nil {
 		return nil, nil, err
 	}
-	at, err := startArgs(start)
+	args, err := startArgs(start)
 	if err != nil {
 		return nil, nil, err
 	}
-	sql, args := resetPointSQL, append(at, actor)
+	sql := resetPointSQL
 	if keepAhead {
-		sql, args = resetOvertakenSQL, []any{actor}
+		sql, args = resetOvertakenSQL, nil
 	}
 	tx, err := p.pool.Begin(ctx)
 	if err != nil {
@@ -37,7 +38,7 @@ func (p *Points) TryReset(
 	defer func() { _ = tx.Rollback(ctx) }() // if that fails, the connection is closed, which rolls back too
 	var batch pgx.Batch
 	batch.Queue(cursorsSQL, stream, point).QueryRow(func(row pgx.Row) error { return row.Scan(&before) })
-	batch.Queue(sql, append([]any{stream, point}, args...)...)
+	batch.Queue(sql, slices.Concat([]any{stream, point}, args, []any{actor})...)
 	batch.Queue(cursorsSQL, stream, point).QueryRow(func(row pgx.Row) error { return row.Scan(&after) })
 	err = tx.SendBatch(ctx, &batch).Close()
 	return before, after, eventstore.FromPg(err)

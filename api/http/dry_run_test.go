@@ -22,12 +22,12 @@ func preview[T any](s site, path, fields string) T {
 	return result
 }
 
-// block gives a key of a FIFO queue a failed message and some held ones, and returns their IDs.
-func (s site) block(queue, key string, held int) (ids []domain.MessageID) {
+// block gives a key of the FIFO queue f a failed message and some held ones, and returns their IDs.
+func (s site) block(key string, held int) (ids []domain.MessageID) {
 	for range 1 + held {
-		ids = append(ids, s.publish(queue, `{"payload":1,"routingKey":"`+key+`"}`))
+		ids = append(ids, s.publish("f", `{"payload":1,"routingKey":"`+key+`"}`))
 	}
-	s.settleNext(queue, 1, "nack", rejection)
+	s.settleNext("f", 1, "nack", rejection)
 	return ids
 }
 
@@ -49,9 +49,9 @@ func TestRecoverClosesCircuits(t *testing.T) {
 		require.Equal(t, said, numbers(read[api.RecoverResult](s.must(200, "POST", path, "{"+fields+"}"))))
 		return said
 	}
-	s.block("f", "ann", 0)
+	s.block("ann", 0)
 	s.must(200, "POST", "/v1/queues/f/circuits/ann/close", `{"recover":false}`)
-	ann, bob, cy := s.block("f", "ann", 2), s.block("f", "bob", 2), s.block("f", "cy", 1)
+	ann, bob, cy := s.block("ann", 2), s.block("bob", 2), s.block("cy", 1)
 	s.must(200, "POST", "/v1/queues/f/circuits/idle/open", "")
 
 	all := preview[api.RecoverResult](s, path, `"all":true,"closeCircuits":true`).Preview
@@ -83,7 +83,7 @@ func TestDryRunsOfCircuitsAndRemovals(t *testing.T) {
 	s := setup(t)
 	s.declare("f", `{"mode":"fifo"}`)
 	for _, key := range []string{"ann", "bob", "cy"} {
-		s.block("f", key, 2)
+		s.block(key, 2)
 	}
 	s.publish("f", `{"payload":1,"routingKey":"dan"}`)
 	require.Equal(t, api.PurgeResult{Purged: 7, Held: 6}, preview[api.PurgeResult](s, "/v1/queues/f/purge", ""))

@@ -315,7 +315,7 @@ func TestDivergence(t *testing.T) {
 	t.Parallel()
 	run := withApps(t)
 	// takeOver requires that a new forwarder stops, and then takes over.
-	takeOver := func(t *testing.T, a *app, finding string) *stepper {
+	takeOver := func(t *testing.T, a *app, finding string) {
 		t.Helper()
 		err := Run(t.Context(), Config{Name: a.name, From: dbtest.URL(a.db), Broker: a.broker})
 		require.ErrorAs(t, err, new(*DivergedError))
@@ -326,7 +326,6 @@ func TestDivergence(t *testing.T) {
 		f.drain()
 		require.Contains(t, f.log.String(), "took over")
 		require.False(t, a.status().Failing)
-		return f
 	}
 
 	run("a clone or a restore of the application's database", func(t *testing.T, a *app) {

@@ -13,9 +13,9 @@ import (
 	"leat/migrations/dbtest"
 )
 
-func texts(t *testing.T, db *pgxpool.Pool, sql string, args ...any) []string {
+func texts(t *testing.T, db *pgxpool.Pool, sql string) []string {
 	t.Helper()
-	rows, _ := db.Query(t.Context(), sql, args...)
+	rows, _ := db.Query(t.Context(), sql)
 	all, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	require.NoError(t, err)
 	return all
