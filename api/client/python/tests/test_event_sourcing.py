@@ -508,7 +508,12 @@ SCENARIOS = [
     a_replacement_survives_a_lost_response,
 ]
 
+# These store a snapshot and then erase. The broker refuses all snapshots during an erasure, so the clients take turns.
+IN_TURN = [an_update_keeps_its_own_snapshots, no_conversion_is_advised_after_an_erasure]
+
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_event_sourcing(scenario: Callable[[Stage], None], broker: Broker, name: str, tmp_path: Path) -> None:
-    together(scenario, [Stage(client, broker, name, tmp_path) for client in CLIENTS])
+    stages = [Stage(client, broker, name, tmp_path) for client in CLIENTS]
+    for group in [[stage] for stage in stages] if scenario in IN_TURN else [stages]:
+        together(scenario, group)
