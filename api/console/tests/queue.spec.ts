@@ -291,6 +291,8 @@ test('the settings of channels: in words, changed after the plan of the broker',
   await dialog.getByRole('button', { name: 'Change settings' }).click()
   await expect(page.getByText('The settings hold now.')).toBeVisible()
 
+  // Every plan mentions the objects of the last configuration, which are no obstacle to a declaration.
+  await broker.api('POST', '/v1/config/apply', { channels: { 'set.configured': {} } })
   await page.goto('/channels/set.queue?tab=settings')
   await page.getByRole('button', { name: 'Declare a link' }).click()
   await dialog.getByLabel('To', { exact: true }).fill('set.fifo')

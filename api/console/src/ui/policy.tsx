@@ -232,7 +232,8 @@ export function Plan({ of, applied, creates }: Planned & { creates?: boolean }) 
     gcTime: 0,
   })
   useAwaited(plan)
-  const existing = creates && plan.data?.changes.find(({ action }) => action !== 'create')
+  const changes = plan.data?.changes.filter((change) => change.action !== 'keep') ?? []
+  const existing = creates && changes.find(({ action }) => action !== 'create')
   if (existing) {
     return (
       <Taken>
@@ -240,7 +241,6 @@ export function Plan({ of, applied, creates }: Planned & { creates?: boolean }) 
       </Taken>
     )
   }
-  const changes = plan.data?.changes.filter((change) => change.action !== 'keep') ?? []
   const faults = plan.error?.problem?.errors ?? changes.flatMap((change) => change.refused ?? [])
   const settings = changes.flatMap((change) => change.settings ?? [])
   return (
