@@ -11,7 +11,7 @@ import (
 
 // Statements returns all SQL statements of the package.
 func Statements() []string {
-	return append(pointStatements(), alignPointSQL, announceWaitSQL, pointWaitCountSQL, publicationStateSQL, makePublicationSQL, blockingTransactionSQL, snapshotSQL, serverStartSQL, userTimeoutSQL, findStartSQL, streamStatesSQL, lastInvalidationsSQL)
+	return append(pointStatements(), cursorsSQL, alignPointSQL, announceWaitSQL, pointWaitCountSQL, publicationStateSQL, makePublicationSQL, blockingTransactionSQL, snapshotSQL, serverStartSQL, userTimeoutSQL, findStartSQL, streamStatesSQL, lastInvalidationsSQL)
 }
 
 // ReadPages reads a stream from the table, and returns the number of pages.
