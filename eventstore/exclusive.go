@@ -13,11 +13,16 @@ import (
 )
 
 // A pending ACCESS EXCLUSIVE lock blocks all later transactions, so it is requested only when it can be granted almost
-// at once.
+// at once. That moment never comes if longer transactions keep overlapping, so Exclusive doubles the timeout after each
+// failed attempt.
 const (
-	exclusiveLockTimeout   = `set local lock_timeout = '250ms'`
-	lockHolderPollInterval = 50 * time.Millisecond
+	firstExclusiveLockTimeout = 250 * time.Millisecond
+	maxExclusiveLockTimeout   = 4 * time.Second
+	lockHolderPollInterval    = 50 * time.Millisecond
 )
+
+const exclusiveLockTimeoutSQL = `-- eventstore.exclusiveLockTimeout
+select set_config('lock_timeout', $1::bigint::text, true)`
 
 // Transactions are identified by their virtual id, which every role may see. If $3 is a class of advisory locks, the sessions
 // that hold one are left out.
@@ -80,10 +85,10 @@ func tablesInUseError(ctx context.Context, pool poolOrTx, open []*tableLockHolde
 }
 
 // Exclusive runs do in a transaction that may take ACCESS EXCLUSIVE locks on the tables. It first waits, without
-// requesting a lock, for the transactions that currently use them, so that no others queue behind it. If wait expires,
-// the error names the blocking session.
+// requesting a lock, for the transactions that currently use them, so that no others queue behind it. Only for those that have
+// begun meanwhile do others wait, for up to maxExclusiveLockTimeout. If wait expires, the error names the blocking session.
 func Exclusive(ctx context.Context, pool *pgxpool.Pool, wait time.Duration, tables []string, do func(pgx.Tx) error) error {
-	return withExclusiveLock(ctx, pool, wait, tables, do)
+	return withExclusiveLock(ctx, pool, wait, maxExclusiveLockTimeout, tables, do)
 }
 
 // poolOrTx is a pool or a transaction.
@@ -95,14 +100,14 @@ type poolOrTx interface {
 
 // withExclusiveLock implements Exclusive. It also accepts a transaction instead of a pool, in which case each attempt to get
 // the locks runs in a savepoint.
-func withExclusiveLock(ctx context.Context, pool poolOrTx, wait time.Duration, tables []string, do func(pgx.Tx) error) error {
+func withExclusiveLock(ctx context.Context, pool poolOrTx, wait, maxTimeout time.Duration, tables []string, do func(pgx.Tx) error) error {
 	end := time.Now().Add(wait)
-	for {
+	for timeout := firstExclusiveLockTimeout; ; timeout = min(2*timeout, maxTimeout) {
 		if err := awaitLockHolders(ctx, pool, end, tables, nil); err != nil {
 			return err
 		}
 		err := pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
-			if _, err := tx.Exec(ctx, exclusiveLockTimeout); err != nil {
+			if _, err := tx.Exec(ctx, exclusiveLockTimeoutSQL, timeout.Milliseconds()); err != nil {
 				return err
 			}
 			return do(tx)

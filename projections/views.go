@@ -178,9 +178,8 @@ from leat.queue_runs r`
 // Polls and settlements can fail with views_rebuilding meanwhile. If the process is killed,
 // a broker finishes the rebuild (Keep).
 //
-// First, Rebuild waits for open transactions that have used the views. No other transaction
-// waits during that time. After wait, which is 5 seconds by default, the error names the
-// session.
+// First, Rebuild waits for open transactions that have used the views, as eventstore.Exclusive
+// does. After wait, which is 5 seconds by default, the error names the session.
 //
 // Rebuild appends no event of its own. RebuildAs does.
 func (v *Views) Rebuild(ctx context.Context, wait time.Duration) (int64, error) {

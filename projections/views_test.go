@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"os"
+	"sync"
 	"testing"
 	"time"
 
@@ -104,6 +105,34 @@ func TestRebuildMeetsKeeper_Long(t *testing.T) {
 	require.NoError(t, keeper.Commit(ctx))
 	require.NoError(t, <-errs)
 	require.EqualValues(t, 2, <-responses)
+}
+
+// SQL consumers work inside their transactions, so there may never be a moment at which none is open.
+func TestRebuildBeginsAmongOverlappingTransactions_Long(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.Borrow(t)
+	exec(t, pool, `select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test')`)
+	config := pool.Config()
+	config.MaxConns = 8
+	sessions, err := pgxpool.NewWithConfig(t.Context(), config)
+	require.NoError(t, err)
+	defer sessions.Close()
+
+	var consumers sync.WaitGroup
+	defer consumers.Wait()
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	consumers.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(150 * time.Millisecond) {
+			consumers.Go(func() {
+				_, _ = sessions.Exec(ctx, `select leat.poll('s', 1); select pg_sleep(0.6)`) // fails during the rebuild
+			})
+		}
+	})
+	require.Eventually(t, func() bool { return sessions.Stat().AcquiredConns() > 2 }, 30*time.Second, time.Millisecond)
+
+	_, err = projections.New(pool, slog.New(slog.DiscardHandler)).Rebuild(ctx, 30*time.Second)
+	require.NoError(t, err)
 }
 
 func TestVerifyFindsADifference(t *testing.T) {

@@ -205,19 +205,19 @@ func (t *torture) holdTransaction(r *rand.Rand) {
 func (t *torture) rebuild(r *rand.Rand) {
 	t.waitingRebuilds.Add(1)
 	defer t.waitingRebuilds.Add(-1)
-	// The attempts share one deadline. A rebuild first reads the log, which keeps growing, so on a slow machine an attempt
-	// that was abandoned for its duration would only be followed by a longer one.
 	ctx, cancel := context.WithTimeout(t.Context(), 2*timeout)
 	defer cancel()
+	var failures []error
 	for {
 		err := t.stalledRebuild(ctx, r)
 		if err == nil || t.Context().Err() != nil {
 			return
 		}
 		t.note("no stalled rebuild: " + err.Error())
+		failures = append(failures, err)
 		pauseFor(ctx, aWhile(r)/4)
 		if ctx.Err() != nil {
-			t.violation(0, "a rebuild is refused for ever: %v", err)
+			t.violation(0, "a rebuild is refused for ever: %q", failures[max(0, len(failures)-3):])
 			return
 		}
 	}
@@ -249,7 +249,7 @@ func (t *torture) stalledRebuild(ctx context.Context, r *rand.Rand) error {
 		ended := make(chan error, 1)
 		c := t.any(r)
 		running.Go(func() {
-			result, err := c.Rebuild(calling, callWithin/2)
+			result, err := c.Rebuild(calling, timeout/2) // long enough for its lock timeout to reach the maximum
 			t.note(fmt.Sprintf("rebuilt %d messages, error: %v", result.Messages, err))
 			ended <- err
 		})
