@@ -31,6 +31,7 @@ type commitWriter struct {
 	sock         *socket
 	disconnected chan struct{} // closed when the connection has ended
 	autoCommit   bool          // auto-commit: acks count as commits, so only the final commit needs a frame
+	holdsKeys    bool          // the broker may be waiting for an ack before it goes on
 
 	// The subscription's mu protects these fields.
 	nextReceiveOffset   domain.Offset  // offset after the last message received on this connection
@@ -49,7 +50,7 @@ func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p := &commitWriter{
-		subscription: s, sock: sock, disconnected: make(chan struct{}), nextReceiveOffset: frame.Next, lastCommitAt: time.Now(),
+		subscription: s, sock: sock, disconnected: make(chan struct{}), holdsKeys: frame.HoldKeys, nextReceiveOffset: frame.Next, lastCommitAt: time.Now(),
 		unconfirmed: offsetsByLease{}, committed: offsetsByLease{}, acked: offsetsByLease{}, handledAtLastCommit: s.handledCount,
 	}
 	s.handledAtLastAck = s.handledCount
@@ -123,7 +124,8 @@ func (p *commitWriter) nextFrame(last bool) (frame any, wait time.Duration) {
 	p.pendingFrames = p.subscription.appendHandovers(p.pendingFrames)
 	ack := p.subscription.isAckDue()
 	if (p.autoCommit || p.subscription.acksAtOnce) && !last {
-		if rest := minAckInterval - time.Since(p.ackedAt); rest > 0 {
+		awaited := p.holdsKeys && len(p.subscription.entries) == 0
+		if rest := minAckInterval - time.Since(p.ackedAt); rest > 0 && !awaited {
 			wait = rest
 		} else {
 			ack = true

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import functools
 import inspect
@@ -111,6 +112,9 @@ class Subscription(Reader):
         """whether the broker commits what is acked on this connection"""
         self.auto_due = False
         """whether this connection has yet to enable auto-commit"""
+        self.holds_keys = False
+        self.ack_awaited = asyncio.Event()
+        """set when all received messages are handled, and the broker may be waiting for their ack at a held message"""
         self.erasures_due = False
         """whether this connection has yet to ask for erased messages"""
         self.received = 0
@@ -136,6 +140,7 @@ class Subscription(Reader):
         if self.paused or frame.get("paused"):
             self.moved = True  # the broker reports erasures only for the messages of this connection
         self.erasures_due = frame.get("erasures", False)
+        self.holds_keys = frame.get("holdKeys", False)
         self.generation = generation
         if (count := frame.get("partitionCount", 0)) != self.partition_count:
             self.partition_count, self.split_at = count, generation
@@ -172,6 +177,8 @@ class Subscription(Reader):
     def start(self) -> None:
         if not self.paused:
             super().start()
+        if self.holds_keys and not self.running:
+            self.ack_awaited.set()
 
     async def await_turn(self, message: Message, withdrawn: asyncio.Future[None]) -> None:
         """Waits in the middle of a batch while the point is paused. Raises Withdrawn or EndedInBatch.
@@ -478,6 +485,7 @@ class Subscription(Reader):
         if self.auto and self.stopped.done():  # make the last commit explicit, to get it confirmed
             self.auto, self.told = False, self.began
         acked, eager = False, self.auto or self.window_full
+        self.ack_awaited.clear()
         for lease, next in self.handled.copy().items():
             if not self.group:
                 next = min(next, self.seen)
@@ -492,7 +500,9 @@ class Subscription(Reader):
                 frame = {"type": "ack", "offset": next - 1}
                 await socket.send(frame | {"lease": lease} if lease else frame)
         if acked and eager:
-            await asyncio.sleep(ACK_GAP)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(ACK_GAP):
+                    await self.ack_awaited.wait()
         return acked
 
     async def _commit(self, socket: Socket, lease: str, next: int) -> None:

@@ -99,6 +99,8 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private readonly windowBytes: number
   /** Whether bytes have filled the window of this connection, so that acks cannot wait for a number of messages. */
   private windowFull = false
+  /** Whether the broker may wait for an ack before it goes on, at a held message. */
+  private holdsKeys = false
   private wake = () => {}
   /** Called when the buffer is empty. */
   private drained = () => {}
@@ -314,6 +316,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     this.seen = next
     this.told.clear()
     this.windowFull = false
+    this.holdsKeys = frame.holdKeys ?? false
     this.leaving = []
     if (first || this.leases || this.moved || next < this.committed) {
       // The buffered messages are obsolete: reassigned, skipped by the reset, or about to be redelivered.
@@ -472,7 +475,8 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       return { frame: handover, responded: false }
     }
     const eager = this.auto || (this.windowFull && !this.commits)
-    if (eager && this.resting) {
+    const awaited = this.holdsKeys && this.items.length === 0
+    if (eager && this.resting && !awaited) {
       return
     }
     let acked = false
