@@ -299,7 +299,7 @@ func (c *compaction) swapPartitions(ctx context.Context) error {
 	if _, err := c.tx.Exec(ctx, pauseScansSQL); err != nil {
 		return fmt.Errorf("wait for seals and verifications: %w", err)
 	}
-	return withExclusiveLock(ctx, c.tx, retentionLockWait, firstExclusiveLockTimeout, tables, func(tx pgx.Tx) error {
+	return withExclusiveLock(ctx, c.tx, retentionLockWait, tables, func(tx pgx.Tx) error {
 		var event *domain.Position
 		if err := tx.QueryRow(ctx, dropLogSQL, c.nextDrop.To, c.state.settledBeforePins, lows, string(data), base).Scan(&event); err != nil || event == nil {
 			return cmp.Or(err, errNoCompaction)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -13,16 +14,12 @@ import (
 )
 
 // A pending ACCESS EXCLUSIVE lock blocks all later transactions, so it is requested only when it can be granted almost
-// at once. That moment never comes if longer transactions keep overlapping, so Exclusive doubles the timeout after each
-// failed attempt.
+// at once.
 const (
-	firstExclusiveLockTimeout = 250 * time.Millisecond
-	maxExclusiveLockTimeout   = 4 * time.Second
-	lockHolderPollInterval    = 50 * time.Millisecond
+	exclusiveLockTimeout   = 250 * time.Millisecond
+	maxGateLockTimeout     = 4 * time.Second
+	lockHolderPollInterval = 50 * time.Millisecond
 )
-
-const exclusiveLockTimeoutSQL = `-- eventstore.exclusiveLockTimeout
-select set_config('lock_timeout', $1::bigint::text, true)`
 
 // Transactions are identified by their virtual id, which every role may see. If $3 is a class of advisory locks, the sessions
 // that hold one are left out.
@@ -85,10 +82,44 @@ func tablesInUseError(ctx context.Context, pool poolOrTx, open []*tableLockHolde
 }
 
 // Exclusive runs do in a transaction that may take ACCESS EXCLUSIVE locks on the tables. It first waits, without
-// requesting a lock, for the transactions that currently use them, so that no others queue behind it. Only for those that have
-// begun meanwhile do others wait, for up to maxExclusiveLockTimeout. If wait expires, the error names the blocking session.
+// requesting a lock, for the transactions that currently use them, so that no others queue behind it. If wait expires,
+// the error names the blocking session.
 func Exclusive(ctx context.Context, pool *pgxpool.Pool, wait time.Duration, tables []string, do func(pgx.Tx) error) error {
-	return withExclusiveLock(ctx, pool, wait, maxExclusiveLockTimeout, tables, do)
+	return withExclusiveLock(ctx, pool, wait, tables, do)
+}
+
+// ExclusiveWithGate is like Exclusive, and also succeeds if longer transactions overlap without a gap, provided that they
+// lock tables[0], the gate, before the other tables. Each attempt queues for the gate for twice as long as the one before.
+func ExclusiveWithGate(ctx context.Context, pool *pgxpool.Pool, wait time.Duration, tables []string, do func(pgx.Tx) error) error {
+	next := exclusiveLockTimeout
+	return Exclusive(ctx, pool, wait, tables, func(tx pgx.Tx) error {
+		timeout := next
+		next = min(2*next, maxGateLockTimeout)
+		if err := lockGate(ctx, tx, tables, timeout); err != nil {
+			return err
+		}
+		return do(tx)
+	})
+}
+
+// lockGate locks tables[0], and waits for the users of the other tables without requesting a lock. One of them may have been
+// waiting for the gate for almost deadlock_timeout, so PostgreSQL would end a deadlock by aborting it, and not this transaction.
+func lockGate(ctx context.Context, tx pgx.Tx, tables []string, timeout time.Duration) error {
+	if err := setLockTimeout(ctx, tx, timeout); err != nil {
+		return err
+	}
+	if _, err := tx.Exec(ctx, "lock table "+tables[0]); err != nil {
+		return err
+	}
+	if err := awaitLockHolders(ctx, tx, time.Now().Add(exclusiveLockTimeout), tables, nil); err != nil {
+		return err
+	}
+	return setLockTimeout(ctx, tx, exclusiveLockTimeout)
+}
+
+func setLockTimeout(ctx context.Context, tx pgx.Tx, timeout time.Duration) error {
+	_, err := tx.Exec(ctx, fmt.Sprint("set local lock_timeout = ", timeout.Milliseconds()))
+	return err
 }
 
 // poolOrTx is a pool or a transaction.
@@ -100,14 +131,14 @@ type poolOrTx interface {
 
 // withExclusiveLock implements Exclusive. It also accepts a transaction instead of a pool, in which case each attempt to get
 // the locks runs in a savepoint.
-func withExclusiveLock(ctx context.Context, pool poolOrTx, wait, maxTimeout time.Duration, tables []string, do func(pgx.Tx) error) error {
+func withExclusiveLock(ctx context.Context, pool poolOrTx, wait time.Duration, tables []string, do func(pgx.Tx) error) error {
 	end := time.Now().Add(wait)
-	for timeout := firstExclusiveLockTimeout; ; timeout = min(2*timeout, maxTimeout) {
+	for {
 		if err := awaitLockHolders(ctx, pool, end, tables, nil); err != nil {
 			return err
 		}
 		err := pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
-			if _, err := tx.Exec(ctx, exclusiveLockTimeoutSQL, timeout.Milliseconds()); err != nil {
+			if err := setLockTimeout(ctx, tx, exclusiveLockTimeout); err != nil {
 				return err
 			}
 			return do(tx)

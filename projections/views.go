@@ -178,8 +178,9 @@ from leat.queue_runs r`
 // Polls and settlements can fail with views_rebuilding meanwhile. If the process is killed,
 // a broker finishes the rebuild (Keep).
 //
-// First, Rebuild waits for open transactions that have used the views, as eventstore.Exclusive
-// does. After wait, which is 5 seconds by default, the error names the session.
+// First, Rebuild waits for open transactions that have used the views, as
+// eventstore.ExclusiveWithGate does. After wait, which is 5 seconds by default, the error names
+// the session.
 //
 // Rebuild appends no event of its own. RebuildAs does.
 func (v *Views) Rebuild(ctx context.Context, wait time.Duration) (int64, error) {
@@ -272,11 +273,11 @@ func (v *Views) repairStreams(ctx context.Context, wait time.Duration) error {
 	})
 }
 
-// viewTables are the tables that a rebuild empties.
+// viewTables are the tables that a rebuild empties. Publishes, polls and acks lock the first one before the others.
 var viewTables = []string{"leat.views_alive", "leat.queue_runs", "leat.lanes", "leat.queue_sizes"}
 
 func (v *Views) markLost(ctx context.Context, wait time.Duration, record func(pgx.Tx) error) error {
-	return eventstore.Exclusive(ctx, v.pool, wait, viewTables, func(tx pgx.Tx) error {
+	return eventstore.ExclusiveWithGate(ctx, v.pool, wait, viewTables, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, markViewsLostSQL); err != nil {
 			return err
 		}

@@ -169,7 +169,7 @@ func Verified(found []projections.Difference) api.VerifyResult {
 
 var rebuildViewsDoc = operation{
 	id: "rebuildProjections", summary: "Rebuild the queue views from the log; polls and settlements can fail with views_rebuilding meanwhile",
-	description: "The rebuild begins when no open transaction uses the views. Until then, other requests continue. If transactions keep overlapping, new ones wait for up to 4 s.",
+	description: "The rebuild begins when no open transaction uses the views. Until then, other requests continue. If transactions keep overlapping, new ones wait for a few seconds.",
 	bodies:      optionalJSONBody[struct{}](),
 	query: []parameter{
 		queryParameter[api.Duration]("wait", "how long to wait for open transactions that use the views; default 5s. After that the response is busy, and names the session"),

@@ -47,6 +47,7 @@ begin
     end if;
     if not fifo and cardinality(message_ids) = 1 then
         -- If the message has a run to itself, simple statements are enough.
+        lock table leat.views_alive in access share mode; -- before the other tables, as leat_core.lose_views does
         delete from leat.queue_runs r
         where r.delivery = ack_many.deliveries[1] and r.state = $IN_FLIGHT and r.channel_id = channels[1] and not r.fifo and r.ids = message_ids
           and coalesce(r.due_at > clock_timestamp(), false); -- coalesce keeps the planner off the index runs_due

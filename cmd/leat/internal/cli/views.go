@@ -158,7 +158,7 @@ func rebuildCommand(c *cli) *cobra.Command {
 		Long: "Rebuild the read models from the log. Meanwhile publishes continue, but polls and settlements can fail\n" +
 			"with views_rebuilding. Passwords and tokens stay as they are.\n\n" +
 			"The rebuild begins when no open transaction uses the views. Until then, other requests continue.\n" +
-			"If transactions keep overlapping, new ones wait for up to 4 s.",
+			"If transactions keep overlapping, new ones wait for a few seconds.",
 	}
 	wait := cmd.Flags().Duration("wait", 5*time.Second, "how long to wait for open transactions that use the views; then the error names the session")
 	c.runWithDatabaseMaintainer(cmd, func(ctx context.Context, k databaseMaintainer, p printer) error {
