@@ -57,6 +57,30 @@ exception
 end
 $$;
 
+-- Returns the position from which the log has every point.altered event.
+create function leat_core.parkings_logged_from() returns bigint
+language plpgsql stable set plan_cache_mode = force_generic_plan as $$
+begin
+    return greatest((select b.first_position from leat.log_begin b), (select h.restored from leat.home h));
+end
+$$;
+
+-- Rules out cheaply that a point of a stream has parked anything after a recent position. Ask this before leat_core.parking_events,
+-- which plans its searches for each call, and so would double the time of a flow.
+create function leat_core.may_have_parked(stream integer, low bigint) returns boolean
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
+set plan_cache_mode = force_generic_plan as $$
+begin
+    return low < greatest(leat_core.active_from(), leat_core.parkings_logged_from()) or (
+        select true
+        from leat_core.active_events() e
+        where e.kind = 'point.altered' and leat_core.is_rare(e.kind, e.data)
+          and (e.channel_id, e.position) > (stream, low) and e.channel_id <= stream -- only the index events_rare has this order
+        order by e.channel_id, e.position
+        limit 1) is true;
+end
+$$;
+
 -- Counts the point.altered events that report the parking of some offsets, and returns the position of the latest. It covers at
 -- least the transactions that have parked between low and high. Both results are null if the events may have left the log, or
 -- if the stream's points have logged so many that it is cheaper not to read them.
@@ -68,7 +92,7 @@ declare
     upto     bigint := high + 10000000; -- how far apart the events of one transaction can lie, as in leat_core.copied_at
     part_end bigint := (leat_core.closed_range(upto)).high;
 begin
-    if low < greatest((select b.first_position from leat.log_begin b), (select h.restored from leat.home h)) then
+    if low < leat_core.parkings_logged_from() then
         return;
     end if;
     select count(*) filter (where e.parked), max(e.position) filter (where e.parked) into parkings, latest

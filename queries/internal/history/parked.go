@@ -15,6 +15,7 @@ from (
     select m.channel, array_agg(m.id) as ids, array_agg(m.place) as offsets
     from unnest($1::bigint[], $2::integer[], $3::bigint[]) m (id, channel, place)
     group by m.channel, m.id / ` + lateEventDistanceSQL + `
+    having leat_core.may_have_parked(m.channel, min(m.id))
 ) g
 cross join lateral leat_core.parking_events(g.channel, g.ids, g.offsets) e` + joinChannelNameSQL
 
