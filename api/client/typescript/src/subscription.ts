@@ -500,7 +500,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
         return { frame: { type: 'ack', ...place }, responded: false } // reopens the flow-control window
       }
     }
-    if (acked) {
+    if (acked && !this.resting) {
       this.resting = AbortSignal.timeout(ackGap)
       this.resting.onabort = () => {
         this.resting = undefined
