@@ -62,7 +62,8 @@ func (c *Client) transact(ctx context.Context, t api.Transaction, attempt attemp
 	return attempt(ctx, c, request{method: http.MethodPost, path: []string{"v1", "transactions"}, body: t})
 }
 
-// FailPoint reports a failed attempt at the next message of a point, whose failure policy decides the outcome.
+// FailPoint reports a failed attempt at the next message of a point, whose failure policy decides the outcome. If the
+// point parks the message and holds its key, the error is point_moved, with the subcode parked.
 func (c *Client) FailPoint(ctx context.Context, stream, point string, offset domain.Offset, reason string) (api.PointOutcome, error) {
 	body := api.PointFailure{Offset: &offset, Reason: reason}
 	return call[api.PointOutcome](ctx, c, request{method: http.MethodPost, path: pointPath(stream, point, "fail"), body: body})

@@ -1,7 +1,7 @@
 // Package pgtx publishes and cancels messages inside the application's own PostgreSQL transaction, so that these
-// actions commit or roll back with the application's data. The transaction must run in the broker's database, with the
-// role leat_publisher to publish, or leat_operator to cancel. In a database with an outbox (leat outbox sql), a publish
-// returns the id 0, and a cancel fails.
+// actions commit or roll back with the application's data. The transaction runs either in the broker's database, with
+// the role leat_publisher to publish or leat_operator to cancel, or in a database with an outbox (leat outbox sql). There,
+// a publish returns the id 0, and a cancel fails.
 //
 // It also has the Adapter through which inboxes and projectors use database/sql and ORMs.
 package pgtx

@@ -245,11 +245,11 @@ class AsyncClient(EventStore, DeadLetters):
         The options are those of publish without timeout, and there is no dedup_id by default. If the message is
         refused, the driver raises its own error, with one of Leat's SQLSTATEs, and the transaction is aborted.
 
-        The transaction may also be in a database with an outbox (leat outbox sql). The id is then 0.
+        The transaction is either in the broker's database, with the role leat_publisher, or in a database with an
+        outbox (leat outbox sql). There, the id is 0.
 
-        :param tx: a connection to the broker's database, with the role leat_publisher: one of psycopg 2 or 3 (or its
-            cursor), asyncpg or Django, a session or connection of SQLAlchemy, or an Adapter. Only AsyncClient takes an
-            asynchronous one.
+        :param tx: a connection of psycopg 2 or 3 (or its cursor), asyncpg or Django, a session or connection of
+            SQLAlchemy, or an Adapter. Only AsyncClient takes an asynchronous one.
         """
         return await execute_async(tx, publish_statement(self, channel, payload, **options))
 

@@ -455,7 +455,10 @@ class EventStore(Transport):
         return found
 
     async def fail_point(self, stream: str, point: str, offset: int, reason: str) -> str:
-        """Reports a failed attempt at the next message of a point. Returns retry, stopped or parked."""
+        """Reports a failed attempt at the next message of a point. Returns retry, stopped or parked.
+
+        If the point parks the message and holds its key, this raises point_moved instead, with the subcode parked.
+        """
         body = {"offset": offset, "reason": reason}
         result = await self.call("POST", "/v1/streams/{name}/points/{point}/fail", body, name=stream, point=point)
         return str(result["outcome"])

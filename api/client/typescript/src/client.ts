@@ -82,10 +82,10 @@ export class Client extends EventStore {
    * The options are those of publish without timeout and signal, and there is no dedupId by default. If the message is refused,
    * the driver throws its own error, with one of Leat's SQLSTATEs, and the transaction is aborted.
    *
-   * The transaction may also be in a database with an outbox (leat outbox sql). The id is then 0.
+   * The transaction is either in the broker's database, with the role leat_publisher, or in a database with an outbox
+   * (leat outbox sql). There, the id is 0.
    *
-   * @param tx a transaction of Drizzle, Kysely, Knex or Prisma, a client of node-postgres, or an Adapter. It is connected to the
-   * broker's database, with the role leat_publisher.
+   * @param tx a transaction of Drizzle, Kysely, Knex or Prisma, a client of node-postgres, or an Adapter.
    */
   publishTx(
     tx: Database | Orm,

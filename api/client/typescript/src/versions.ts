@@ -488,7 +488,10 @@ export class EventStore extends Transport {
     return found
   }
 
-  /** Reports a failed attempt at the next message of a point, whose failure policy decides the outcome. */
+  /**
+   * Reports a failed attempt at the next message of a point, whose failure policy decides the outcome. If the point parks the
+   * message and holds its key, this throws point_moved instead, with the subcode parked.
+   */
   async failPoint(stream: string, point: string, offset: number, reason: string): Promise<Schemas['PointOutcome']['outcome']> {
     const input = { path: { name: stream, point }, body: { offset, reason } }
     return (await this.call('post', '/v1/streams/{name}/points/{point}/fail', input)).outcome
