@@ -13,6 +13,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 	"leat/migrations/dbtest"
 	"leat/projections"
 	"leat/replication"
@@ -123,7 +124,7 @@ func TestRebuildBeginsAmongOverlappingTransactions_Long(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	consumers.Go(func() {
-		for ; ctx.Err() == nil; time.Sleep(150 * time.Millisecond) {
+		for supervise.Sleep(ctx, 150*time.Millisecond) {
 			consumers.Go(func() {
 				_, _ = sessions.Exec(ctx, `select leat.poll('s', 1); select pg_sleep(0.6)`) // fails during the rebuild
 			})
