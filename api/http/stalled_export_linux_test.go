@@ -5,9 +5,11 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"leat/api/internal/servertest"
@@ -59,9 +61,14 @@ func TestExportOutlastsAStalledReader_System(t *testing.T) {
 		return err == nil && gone
 	}, timeout, 100*time.Millisecond)
 
+	// Both go on at once. One that waited for the other could stall for a minute, after which the broker ends it.
+	var readers sync.WaitGroup
 	for accept, export := range exports {
-		text, err := io.ReadAll(export)
-		require.NoError(t, err, accept)
-		require.Equal(t, messages, bytes.Count(text, []byte("end of payload")), accept)
+		readers.Go(func() {
+			text, err := io.ReadAll(export)
+			assert.NoError(t, err, accept)
+			assert.Equal(t, messages, bytes.Count(text, []byte("end of payload")), accept)
+		})
 	}
+	readers.Wait()
 }
