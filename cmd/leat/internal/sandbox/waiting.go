@@ -114,8 +114,10 @@ func (b broker) awaitFlow(ctx context.Context, id domain.MessageID, timeout time
 		}
 		held := b.skippedMessages.notYetDue()
 		flow, err := b.WaitForFlow(ctx, id, 2*pollInterval)
+		// The messages are read after the outcome, so only its steps say which ones were dead at that time.
 		probed := func(m api.FlowMessage) bool {
-			return m.State == "dead" && recovering[queueKey{m.Channel, m.RoutingKey}]
+			wasDead := func(step api.FlowStep) bool { return step.MessageID == m.MessageID && step.State == "dead" }
+			return recovering[queueKey{m.Channel, m.RoutingKey}] && slices.ContainsFunc(flow.Unfinished, wasDead)
 		}
 		if i := slices.IndexFunc(flow.Messages, func(m api.FlowMessage) bool { return held[m.MessageID] }); err == nil && i >= 0 {
 			err = fmt.Errorf("message %d in %s waits for skipped messages that were due before it", flow.Messages[i].MessageID, flow.Messages[i].Channel)
