@@ -8,6 +8,10 @@ import (
 	"leat/eventstore/streamlog"
 )
 
+// maxUnackedWithoutWindow is how many of its latest messages a reader without a window is taken to have in its buffer. It may
+// never ack, because it commits over HTTP.
+const maxUnackedWithoutWindow = 100_000
+
 // acceptErased notes that the subscriber replaces its buffered messages with those in StreamBatch.Erased.
 func (s *Subscription) acceptErased() { s.acceptsErased.Store(true) }
 

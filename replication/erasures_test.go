@@ -63,21 +63,26 @@ func TestErasureEndsAPausedReaderThatCannotReplace(t *testing.T) {
 	hub, s := pointsHub(t)
 	other := replication.NewPoints(replication.PointsConfig{Pool: s.pool, Logger: quiet})
 	s.append(4)
-	subscribe := func(point string) *replication.Subscription {
-		sub := s.subscribe(hub, domain.SubscribeRequest{Point: point, Start: from(0), Window: 4})
+	subscribe := func(point string, window int) *replication.Subscription {
+		sub := s.subscribe(hub, domain.SubscribeRequest{Point: point, Start: from(0), Window: window})
 		read(t, sub).until(4)
 		return sub
 	}
-	paused, running := subscribe("paused"), subscribe("running")
-	require.NoError(t, other.Pause(ctx, "ann", "s", "paused", "erasure"))
-	s.erase(t, 2)
-	require.NoError(t, other.Pause(ctx, "ann", "s", "paused", ""))
-	batch, err := paused.Next(ctx, timeout)
-	if batch.Paused != "" {
-		_, err = paused.Next(ctx, timeout)
+	running := subscribe("running", 4)
+	paused := map[string]*replication.Subscription{"window": subscribe("window", 4), "no-window": subscribe("no-window", 0)}
+	for point := range paused {
+		require.NoError(t, other.Pause(ctx, "ann", "s", point, "erasure"))
 	}
-	require.ErrorIs(t, err, &domain.Error{Code: domain.PointMoved})
-	batch, err = running.Next(ctx, time.Millisecond)
+	s.erase(t, 2)
+	for point, sub := range paused {
+		require.NoError(t, other.Pause(ctx, "ann", "s", point, ""))
+		batch, err := sub.Next(ctx, timeout)
+		if batch.Paused != "" {
+			_, err = sub.Next(ctx, timeout)
+		}
+		require.ErrorIs(t, err, &domain.Error{Code: domain.PointMoved}, point)
+	}
+	batch, err := running.Next(ctx, time.Millisecond)
 	require.NoError(t, err)
 	require.Empty(t, batch.Erased)
 }

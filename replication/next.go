@@ -312,6 +312,8 @@ func (s *Subscription) advanceAndFilter(messages []*domain.StreamMessage) ([]*do
 		sh.sentUpTo = m.Offset + 1
 		if s.request.Window > 0 || s.request.WindowBytes > 0 {
 			sh.unacked.add(m.Offset)
+		} else if s.membership != nil {
+			sh.unacked.addWithin(m.Offset, maxUnackedWithoutWindow/len(s.partitions))
 		}
 		if s.request.WindowBytes > 0 {
 			sh.unacked.addSize(m.Offset, len(m.Payload)+len(m.Headers))

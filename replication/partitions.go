@@ -21,7 +21,7 @@ type assignedPartition struct {
 	sentUpTo      domain.Offset  // offset after the last message actually sent, that is, matching the key pattern
 	ackedUpTo     domain.Offset  // offset after the last ack
 	committedUpTo domain.Offset  // offset after the last commit
-	unacked       unackedOffsets // unacked messages, which count against the flow-control window
+	unacked       unackedOffsets // unacked messages, which count against the flow-control window, and which an erasure may concern
 }
 
 // join makes the subscription a member of its point.
