@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
@@ -17,7 +18,7 @@ import (
 )
 
 // The crowd is a load on so many channels at once that a broker uses its shared statements. The summary counts those
-// statements, and a run on a single PostgreSQL fails if it finds none.
+// statements, and a round of faults on a single PostgreSQL fails if the load does not lead to them.
 var (
 	crowdPlainQueues   = crowdNames("queue", 6)
 	crowdLimitedQueues = crowdNames("limited", 3) // have a limit, and other settings that the seed chooses
@@ -136,12 +137,30 @@ with crowd as (
 )
 select count(*) filter (where queues), count(*) filter (where streams), count(*) filter (where limited), (select count(*) from claims) from writes`
 
+func (t *torture) sharedStatements() (map[string]int, error) {
+	var queueWrites, streamWrites, limitedWrites, claims int
+	err := t.pool.QueryRow(t.Context(), sharedStatementsSQL).Scan(&queueWrites, &streamWrites, &limitedWrites, &claims)
+	return map[string]int{sharedQueueWrites: queueWrites, sharedStreamWrites: streamWrites, sharedLimitedWrites: limitedWrites, sharedClaims: claims}, err
+}
+
+// awaitSharedStatements keeps the load running until the log has every kind of shared statement. Usually it has by the end of the
+// faults. But on a slow machine the brokers are down for most of that time, and each crash hides the claims before it.
+func (t *torture) awaitSharedStatements() {
+	t.Helper()
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		counts, err := t.sharedStatements()
+		require.NoError(c, err)
+		for what, n := range counts {
+			assert.Positive(c, n, what)
+		}
+	}, timeout, 250*time.Millisecond)
+}
+
 func (t *torture) countSharedStatements() {
 	t.Helper()
-	var queueWrites, streamWrites, limitedWrites, claims int
-	require.NoError(t, t.pool.QueryRow(t.Context(), sharedStatementsSQL).Scan(&queueWrites, &streamWrites, &limitedWrites, &claims))
-	t.count(sharedQueueWrites, queueWrites)
-	t.count(sharedStreamWrites, streamWrites)
-	t.count(sharedLimitedWrites, limitedWrites)
-	t.count(sharedClaims, claims)
+	counts, err := t.sharedStatements()
+	require.NoError(t, err)
+	for what, n := range counts {
+		t.count(what, n)
+	}
 }

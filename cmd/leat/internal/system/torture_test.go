@@ -123,11 +123,14 @@ func TestTorture(t *testing.T) {
 			}
 			passed := t.Run("faults", func(t *testing.T) {
 				h := newTorture(t, seed, randomServer(t, seed))
-				if seed%4 == 2 {
-					h.run(func() { h.withSecondDatabase(h.breakThings) })
-				} else {
-					h.run(h.breakThings)
-				}
+				h.run(func() {
+					if seed%4 == 2 {
+						h.withSecondDatabase(h.breakThings)
+					} else {
+						h.breakThings()
+					}
+					h.awaitSharedStatements()
+				})
 			})
 			if passed && *tortureTime > 0 { // in short runs, TestG2Promotions covers standby promotions
 				t.Run("promotions", func(t *testing.T) { torturePromotions(t, seed, 2) })
@@ -139,7 +142,7 @@ func TestTorture(t *testing.T) {
 		seed++
 	}
 	if *tortureStack == "" { // a short round on another stack may have too few bursts
-		for _, what := range []string{sharedQueueWrites, sharedStreamWrites, sharedLimitedWrites, sharedClaims, duplicatePublishes, evictedMessages, expiredMessages} {
+		for _, what := range []string{duplicatePublishes, evictedMessages, expiredMessages} {
 			require.Positive(t, tortureTotals.counts[what], what)
 		}
 	}
