@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"leat/eventstore/domain"
 )
 
 // If a member is slow to claim a free partition, another member takes it. When the slow member finally asks, it must
@@ -21,4 +23,13 @@ func TestLateMemberGetsTheNewestLease(t *testing.T) {
 	require.Equal(t, cursors[2:], partitionsToTake(standIn, cursors))
 	cursors[2] = cursorState{Partition: 2, Owner: standIn, Lease: 13, Left: leaseDuration}
 	require.Equal(t, cursors[2:], partitionsToTake(late, cursors))
+}
+
+func TestUnackedOffsetsForgetTheOldestBeyondALimit(t *testing.T) {
+	t.Parallel()
+	var offsets unackedOffsets
+	for _, offset := range []domain.Offset{0, 2, 3, 4, 7, 8} {
+		offsets.addWithin(offset, 3)
+	}
+	require.Equal(t, unackedOffsets{runs: []offsetRun{{4, 4}, {7, 8}}, count: 3}, offsets)
 }

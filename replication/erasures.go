@@ -8,9 +8,28 @@ import (
 	"leat/eventstore/streamlog"
 )
 
-// maxUnackedWithoutWindow is how many of its latest messages a reader without a window is taken to have in its buffer. It may
-// never ack, because it commits over HTTP.
-const maxUnackedWithoutWindow = 100_000
+// maxBuffered is how many of its latest messages a reader with an unbounded buffer is taken to have there, at most.
+const maxBuffered = 100_000
+
+// hasUnboundedBuffer reports whether the subscriber reads with a point, and no window limits the messages that it has not handled.
+func (s *Subscription) hasUnboundedBuffer() bool {
+	return s.membership != nil && (!s.hasWindow() || s.request.AcksWrites)
+}
+
+// forgetCommitted takes the messages before the point's cursors to have left an unbounded buffer. Such a reader may commit over
+// HTTP, which only the cursors show.
+func (s *Subscription) forgetCommitted() {
+	if !s.hasUnboundedBuffer() {
+		return
+	}
+	s.membership.eachCursor(func(partition int, next domain.Offset) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if sh := s.partitions[partition]; sh != nil {
+			sh.buffered.ack(next - 1)
+		}
+	})
+}
 
 // acceptErased notes that the subscriber replaces its buffered messages with those in StreamBatch.Erased.
 func (s *Subscription) acceptErased() { s.acceptsErased.Store(true) }
@@ -45,10 +64,11 @@ select e.first_offset, e.end_offset from leat_core.erased_offsets($1, $2, $3, nu
 
 type offsetRange struct{ First, End domain.Offset }
 
-// readErased returns the erased ones among the unacked messages of a point's reader. A reader that cannot replace them has to drop
-// its whole buffer instead, which may repeat messages. So it is made to only if its point has been paused.
+// readErased returns the erased ones among the messages in the buffer of a point's reader. A reader that cannot replace them has to
+// drop its whole buffer instead, which may repeat messages. So it is made to only if its point has been paused.
 func (s *Subscription) readErased(ctx context.Context) (erased []*domain.StreamMessage, err error) {
-	firsts, sizes := s.unackedRuns()
+	s.forgetCommitted()
+	firsts, sizes := s.bufferedRuns()
 	if s.membership == nil || len(firsts) == 0 {
 		return nil, nil
 	}
@@ -85,12 +105,16 @@ func (s *Subscription) readErased(ctx context.Context) (erased []*domain.StreamM
 	return erased, nil
 }
 
-// unackedRuns returns the runs of offsets that were delivered and not acked.
-func (s *Subscription) unackedRuns() (firsts []int64, sizes []int32) {
+// bufferedRuns returns the runs of offsets that the subscriber has received, and may not have handled.
+func (s *Subscription) bufferedRuns() (firsts []int64, sizes []int32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, sh := range s.partitions {
-		for _, run := range sh.unacked.runs {
+		runs := sh.unacked.runs
+		if s.hasUnboundedBuffer() {
+			runs = sh.buffered.runs
+		}
+		for _, run := range runs {
 			firsts = append(firsts, int64(run.first))
 			sizes = append(sizes, int32(run.last-run.first+1))
 		}

@@ -228,6 +228,15 @@ func allLeasesFresh(leases map[int]lease) bool {
 	return true
 }
 
+// eachCursor calls f with the cursor of each of the member's partitions, as of the last poll. It holds mu meanwhile.
+func (m *membership) eachCursor(f func(partition int, next domain.Offset)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for partition, l := range m.leases {
+		f(partition, l.nextOffset)
+	}
+}
+
 // currentPauseReason returns why the point is paused, or "".
 func (m *membership) currentPauseReason() string {
 	m.mu.Lock()

@@ -121,6 +121,7 @@ func (s *Subscription) tryNextBatch(ctx context.Context) (batch domain.StreamBat
 	if len(messages) == 0 {
 		return batch, w, nil
 	}
+	s.forgetCommitted()
 	matching, leases := s.advanceAndFilter(messages)
 	if len(matching) == 0 {
 		s.membership.signalProgress()
@@ -170,6 +171,8 @@ func (s *Subscription) assignmentChanged() (bool, error) {
 	changed, err := s.syncPartitions()
 	return changed && s.inConsumerGroup(), err
 }
+
+func (s *Subscription) hasWindow() bool { return s.request.Window > 0 || s.request.WindowBytes > 0 }
 
 // freeWindowSlots returns how many messages the subscription may deliver now. The caller holds mu.
 func (s *Subscription) freeWindowSlots() int {
@@ -310,10 +313,11 @@ func (s *Subscription) advanceAndFilter(messages []*domain.StreamMessage) ([]*do
 			return true // filtered out by the key pattern; a later commit covers it
 		}
 		sh.sentUpTo = m.Offset + 1
-		if s.request.Window > 0 || s.request.WindowBytes > 0 {
+		if s.hasWindow() {
 			sh.unacked.add(m.Offset)
-		} else if s.membership != nil {
-			sh.unacked.addWithin(m.Offset, maxUnackedWithoutWindow/len(s.partitions))
+		}
+		if s.hasUnboundedBuffer() {
+			sh.buffered.addWithin(m.Offset, maxBuffered/len(s.partitions))
 		}
 		if s.request.WindowBytes > 0 {
 			sh.unacked.addSize(m.Offset, len(m.Payload)+len(m.Headers))

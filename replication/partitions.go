@@ -21,7 +21,8 @@ type assignedPartition struct {
 	sentUpTo      domain.Offset  // offset after the last message actually sent, that is, matching the key pattern
 	ackedUpTo     domain.Offset  // offset after the last ack
 	committedUpTo domain.Offset  // offset after the last commit
-	unacked       unackedOffsets // unacked messages, which count against the flow-control window, and which an erasure may concern
+	unacked       unackedOffsets // unacked messages, which count against the flow-control window
+	buffered      unackedOffsets // the latest messages that the reader may not have handled, if hasUnboundedBuffer
 }
 
 // join makes the subscription a member of its point.
@@ -198,6 +199,9 @@ func (s *Subscription) Ack(by domain.Lease, offset domain.Offset) error {
 	s.mu.Lock()
 	wasFull := s.freeWindowSlots() == 0
 	freed := sh.unacked.ack(offset)
+	if !s.request.AcksWrites {
+		sh.buffered.ack(offset)
+	}
 	sh.ackedUpTo = max(sh.ackedUpTo, offset+1)
 	mayPark := s.subscribedReply.HoldKeys && sh.ackedUpTo >= sh.sentUpTo
 	s.mu.Unlock()
@@ -227,6 +231,7 @@ func (s *Subscription) Commit(ctx context.Context, by domain.Lease, last domain.
 	}
 	s.mu.Lock()
 	sh.unacked.ack(last.Offset)
+	sh.buffered.ack(last.Offset)
 	sh.committedUpTo = max(sh.committedUpTo, last.Offset+1)
 	sh.resumeOffset = max(sh.resumeOffset, last.Offset+1) // skip messages that the consumer processed before it reconnected
 	if len(s.partitions) > 0 {

@@ -42,6 +42,7 @@ type pointReader struct {
 func withWindowOfOneBatch(request domain.SubscribeRequest) domain.SubscribeRequest {
 	request.Window = readerWindow
 	request.WindowBytes = 1 // one batch may exceed it
+	request.AcksWrites = true
 	return request
 }
 

@@ -188,7 +188,10 @@ type SubscribeRequest struct {
 	// WindowBytes pauses deliveries while unacknowledged messages have this many bytes of payloads and headers. 0 means no
 	// limit.
 	WindowBytes int
-	Actor       string // name of the subscriber, for the log
+	// AcksWrites says that the transport acks messages once it has written them, so the subscriber may still have acked
+	// ones in its buffer.
+	AcksWrites bool
+	Actor      string // name of the subscriber, for the log
 	// Handover delays reassigning a partition that this group member loses, until it calls Subscribed.HandOver or
 	// leaves. A point of one partition that such a subscription creates is single-active.
 	Handover bool
