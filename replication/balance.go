@@ -185,13 +185,6 @@ func (b *unackedOffsets) add(offset domain.Offset) {
 	b.runs = append(b.runs, offsetRun{offset, offset})
 }
 
-// addWithin adds a delivered message, and forgets the oldest ones beyond a limit.
-func (b *unackedOffsets) addWithin(offset domain.Offset, limit int) {
-	for b.add(offset); b.count > limit; {
-		b.ack(b.runs[0].first)
-	}
-}
-
 // ack removes all offsets up to and including offset. It reports whether there were any.
 func (b *unackedOffsets) ack(offset domain.Offset) bool {
 	for len(b.sizes) > 0 && b.sizes[0].offset <= offset {

@@ -25,11 +25,17 @@ func TestLateMemberGetsTheNewestLease(t *testing.T) {
 	require.Equal(t, cursors[2:], partitionsToTake(late, cursors))
 }
 
-func TestUnackedOffsetsForgetTheOldestBeyondALimit(t *testing.T) {
+// A busy partition may use the whole limit that its member's other partitions leave.
+func TestBufferedMessagesShareOneLimit(t *testing.T) {
 	t.Parallel()
-	var offsets unackedOffsets
-	for _, offset := range []domain.Offset{0, 2, 3, 4, 7, 8} {
-		offsets.addWithin(offset, 3)
+	partitions := map[int]*assignedPartition{}
+	for partition, offsets := range [][]domain.Offset{{0, 2, 3, 4, 5, 7, 8}, {1, 6}, {}} {
+		partitions[partition] = &assignedPartition{}
+		for _, offset := range offsets {
+			partitions[partition].buffered.add(offset)
+		}
 	}
-	require.Equal(t, unackedOffsets{runs: []offsetRun{{4, 4}, {7, 8}}, count: 3}, offsets)
+	forgetOldest(partitions, 5)
+	require.Equal(t, []offsetRun{{4, 5}, {7, 8}}, partitions[0].buffered.runs)
+	require.Equal(t, []offsetRun{{6, 6}}, partitions[1].buffered.runs)
 }

@@ -31,6 +31,25 @@ func (s *Subscription) forgetCommitted() {
 	})
 }
 
+// forgetOldest removes the oldest buffered messages of some partitions, until they have at most limit together.
+func forgetOldest(partitions map[int]*assignedPartition, limit int) {
+	for {
+		var oldest *unackedOffsets
+		count := 0
+		for _, sh := range partitions {
+			count += sh.buffered.count
+			if sh.buffered.count > 0 && (oldest == nil || sh.buffered.runs[0].first < oldest.runs[0].first) {
+				oldest = &sh.buffered
+			}
+		}
+		if count <= limit {
+			return
+		}
+		run := oldest.runs[0]
+		oldest.ack(min(run.last, run.first+domain.Offset(count-limit-1)))
+	}
+}
+
 // acceptErased notes that the subscriber replaces its buffered messages with those in StreamBatch.Erased.
 func (s *Subscription) acceptErased() { s.acceptsErased.Store(true) }
 

@@ -317,7 +317,7 @@ func (s *Subscription) advanceAndFilter(messages []*domain.StreamMessage) ([]*do
 			sh.unacked.add(m.Offset)
 		}
 		if s.hasUnboundedBuffer() {
-			sh.buffered.addWithin(m.Offset, maxBuffered/len(s.partitions))
+			sh.buffered.add(m.Offset)
 		}
 		if s.request.WindowBytes > 0 {
 			sh.unacked.addSize(m.Offset, len(m.Payload)+len(m.Headers))
@@ -327,6 +327,7 @@ func (s *Subscription) advanceAndFilter(messages []*domain.StreamMessage) ([]*do
 		}
 		return false
 	})
+	forgetOldest(s.partitions, maxBuffered)
 	return messages, leases
 }
 
