@@ -366,11 +366,11 @@ test('consumers keep their rows as they act, and an open dialog stays modal', as
 })
 
 test("a consumer's messages in flight are listed without those of others", async ({ page, broker }) => {
-  await broker.api('PUT', '/v1/channels/held.jobs', {})
-  const ids = await broker.publish('held.jobs', { payload: 1 }, { payload: 2 }, { payload: 3 })
-  await broker.api('POST', '/v1/queues/held.jobs/poll', { max: 2, lease: '10m', consumer: 'billing' })
-  await broker.api('POST', '/v1/queues/held.jobs/poll', { max: 1, lease: '10m', consumer: 'mailer' })
-  await page.goto('/channels/held.jobs')
+  await broker.api('PUT', '/v1/channels/leased.jobs', {})
+  const ids = await broker.publish('leased.jobs', { payload: 1 }, { payload: 2 }, { payload: 3 })
+  await broker.api('POST', '/v1/queues/leased.jobs/poll', { max: 2, lease: '10m', consumer: 'billing' })
+  await broker.api('POST', '/v1/queues/leased.jobs/poll', { max: 1, lease: '10m', consumer: 'mailer' })
+  await page.goto('/channels/leased.jobs')
   await page
     .getByRole('row', { name: /^mailer/ })
     .locator('[data-label="In flight"] a')
