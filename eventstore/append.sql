@@ -5,7 +5,7 @@
 create function leat_core.fence() returns text
 language sql as $$
     select case when coalesce(current_setting('leat.fenced', true), '') = '' then
-        case when current_setting('application_name') in ('leat', 'leat/3', 'leat/4', 'leat/5', 'leat/6', 'leat/7', 'leat/8', 'leat/9', 'leat/10', 'leat/11', 'leat/12', 'leat/13', 'leat/14', 'leat/15', 'leat/16') then leat_core.refuse_outdated_broker() else '' end ||
+        case when current_setting('application_name') in ('leat', 'leat/3', 'leat/4', 'leat/5', 'leat/6', 'leat/7', 'leat/8', 'leat/9', 'leat/10', 'leat/11', 'leat/12', 'leat/13', 'leat/14', 'leat/15', 'leat/16', 'leat/17') then leat_core.refuse_outdated_broker() else '' end ||
         set_config('leat.fenced', 'on' || pg_advisory_xact_lock_shared(
             leat_core.lock_class('fence'),
             mod(coalesce(pg_sequence_last_value('leat.position_seq'), 0), 2147483648)::integer)::text, true)

@@ -20,9 +20,9 @@ import (
 
 // defaultApplicationName is the application_name of this release's sessions. It differs from legacyApplicationNames, so that
 // leat_core.fence can refuse writes from outdated brokers.
-const defaultApplicationName = "leat/17"
+const defaultApplicationName = "leat/18"
 
-var legacyApplicationNames = []string{"leat", "leat/3", "leat/4", "leat/5", "leat/6", "leat/7", "leat/8", "leat/9", "leat/10", "leat/11", "leat/12", "leat/13", "leat/14", "leat/15", "leat/16"}
+var legacyApplicationNames = []string{"leat", "leat/3", "leat/4", "leat/5", "leat/6", "leat/7", "leat/8", "leat/9", "leat/10", "leat/11", "leat/12", "leat/13", "leat/14", "leat/15", "leat/16", "leat/17"}
 
 // Config describes connections to one database. Change it only before the first connection.
 type Config struct {
