@@ -73,7 +73,7 @@ func TestRecipeFindsPointsThatBeganLate(t *testing.T) {
 	s.must(200, "POST", "/v1/streams/s/points/repaired/reset", `{"from":"earliest"}`)
 	s.must(204, "DELETE", "/v1/streams/s/points/deleted", "")
 
-	page, err := os.ReadFile("../../docs/reference/earlier-data.md")
+	page, err := os.ReadFile("../../UPGRADING.md")
 	require.NoError(t, err)
 	recipe := regexp.MustCompile("(?s)## Points that began late.*?```sql\n(.*?);\n```").FindSubmatch(page)
 	require.NotNil(t, recipe)

@@ -1,4 +1,4 @@
-"""The recipe of docs/reference/earlier-data.md for the snapshots that an erasure of an earlier release has left."""
+"""The recipe of UPGRADING.md for the snapshots that an erasure of an earlier release has left."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from conftest import LEAT, Broker
 
 import leat
 
-PAGE = Path(__file__).parents[4] / "docs/reference/earlier-data.md"
+PAGE = Path(__file__).parents[4] / "UPGRADING.md"
 
 
 def follow_the_recipe(broker: Broker, folder: Path, events: str, snapshots: str) -> None:

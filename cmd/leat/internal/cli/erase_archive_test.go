@@ -132,7 +132,7 @@ func (s unawareOfDrops) Events(ctx context.Context, kind domain.Kind, from domai
 	return s.Log.Events(ctx, kind, from)
 }
 
-// This follows the repair that docs/reference/earlier-data.md describes.
+// This follows the repair that UPGRADING.md describes.
 func TestEraseRemovesTheKeyOfAnErasedMessage_Long(t *testing.T) {
 	t.Parallel()
 	for name, closed := range map[string]bool{"continued archive": false, "closed archive": true} {

@@ -2,6 +2,7 @@ package repocheck
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -50,6 +51,29 @@ func TestVersionHistory(t *testing.T) {
 	assert.Equal(t, releases[len(releases)-1][1], version, "CHANGELOG.md")
 	_, err := time.Parse(time.DateOnly, day)
 	assert.NoError(t, err, "CHANGELOG.md: a release's heading is VERSION - YYYY-MM-DD")
+}
+
+// UPGRADING.md has a section for the next release and for each one since 1.14.0, the newest first. The changelog links
+// to those of its own two releases.
+func TestUpgradeStepsCoverEachRelease(t *testing.T) {
+	t.Parallel()
+	versions := []string{nextVersion(t)}
+	for _, release := range slices.Backward(findIn(t, ".ci/releases", releaseLine)) {
+		if semver.Compare("v"+release[1], "v1.14.0") >= 0 {
+			versions = append(versions, release[1])
+		}
+	}
+	var sections []string
+	for _, section := range findIn(t, "UPGRADING.md", `(?m)^## (\d.*)`) {
+		sections = append(sections, section[1])
+	}
+	assert.Equal(t, versions, sections, "UPGRADING.md")
+
+	changelog := clitest.ReadFile(t, "../../../../CHANGELOG.md")
+	for _, version := range versions[:2] {
+		link := "(UPGRADING.md#" + strings.ReplaceAll(version, ".", "") + ")"
+		assert.True(t, strings.Contains(changelog, link), "CHANGELOG.md lacks a link to %s", link)
+	}
 }
 
 // Documentation and source files refer to releases by version, not by commit hash.
