@@ -163,7 +163,7 @@ func TestVerifyArchive(t *testing.T) {
 // Merkle tree continues from those seals.
 func TestUpgradeAndVerifyArchive(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, program string) {
+	forEachFormat(t, func(t *testing.T, program string) {
 		t.Helper()
 		data, dir := clitest.DataFolder(t), filepath.Join(t.TempDir(), "archive")
 		old := serveRelease(t, program, "--data", data)

@@ -362,8 +362,8 @@ func TestMirrorsOfACopy(t *testing.T) {
 // A database that an earlier release has restored is production by now, so the upgrade leaves its mirrors running.
 func TestUpgradeKeepsMirrorsOfARestoredDatabase(t *testing.T) {
 	t.Parallel()
+	program := filepath.Join(releaseFolder(t, selected(t, "1.4.0")[0]), "leat")
 	pool, kafka := dbtest.NewEmpty(t), newKafkaTopic(t, 1)
-	program := filepath.Join(strings.TrimSpace(outputOf(t, "../../../../.ci/released", "1.4.0")), "leat")
 	old := serveRelease(t, program, "--database-url", dbtest.URL(pool))
 	old.cli("channel", "declare", "s", "--kind", "stream")
 	old.cli("mirror", "declare", "copy", "--stream", "s", "--to", kafka.url())

@@ -208,7 +208,7 @@ func TestRestoreOfLocalizedDumps(t *testing.T) {
 
 func TestRestoreOfAnEarlierReleasesDump(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, program string) {
+	forEachFormat(t, func(t *testing.T, program string) {
 		o, database := newOperator(t), dbtest.URL(dbtest.NewEmpty(t))
 		old := serveRelease(t, program, "--database-url", database)
 		old.Sendf("PUT /v1/channels/orders", `{}`)

@@ -14,13 +14,6 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// lastRelease returns the folder with the program and the source of the latest release.
-func lastRelease(t *testing.T) string {
-	t.Helper()
-	releases := strings.Fields(outputOf(t, "../../../../.ci/released"))
-	return strings.TrimSpace(outputOf(t, "../../../../.ci/released", releases[len(releases)-1]))
-}
-
 // The four steps of upgrade.md, on the installation of deployment.md, whose brokers do not own the schema.
 func TestRecipeNewReleaseWithOwnerRole(t *testing.T) {
 	t.Parallel()

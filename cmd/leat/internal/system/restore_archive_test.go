@@ -230,7 +230,7 @@ func dropBeginning(t *testing.T, serve func(args ...string) *process) *process {
 func TestUpgradeAndRestoreAfterRetention(t *testing.T) {
 	t.Parallel()
 	const stateSQL = brokerStateSQL + ` || (select string_agg(name, ',') from leat.points) || (select sum(next_offset) from leat.stream_heads)`
-	forEachRelease(t, func(t *testing.T, program string) {
+	forEachFormat(t, func(t *testing.T, program string) {
 		url, dir := dbtest.URL(dbtest.NewEmpty(t)), t.TempDir()
 		old := dropBeginning(t, func(args ...string) *process {
 			return serveRelease(t, program, append(args, "--database-url", url)...).Process

@@ -15,8 +15,9 @@ import (
 // Release 1.7.0 recorded neither skipped dead letters, nor the places of corrections, nor the times of held messages.
 func TestUpgradeContinuesAnOpenCircuit(t *testing.T) {
 	t.Parallel()
+	program := filepath.Join(releaseFolder(t, selected(t, "1.7.0")[0]), "leat")
 	url := dbtest.URL(dbtest.NewEmpty(t))
-	old := serveRelease(t, filepath.Join(strings.TrimSpace(outputOf(t, "../../../../.ci/released", "1.7.0")), "leat"), "--database-url", url)
+	old := serveRelease(t, program, "--database-url", url)
 	reject := func() api.Delivery {
 		d := old.LeaseOne("orders")
 		old.Sendf("POST /v1/queues/orders/nack", `{"receipts":[%q],"action":"deadLetter"}`, d.Receipt)

@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -21,19 +20,6 @@ import (
 type releasedBroker struct {
 	*clitest.Process
 	program string
-}
-
-// forEachRelease runs a test with the program of each release in .ci/releases.
-func forEachRelease(t *testing.T, test func(t *testing.T, program string)) {
-	t.Helper()
-	releases := strings.Fields(outputOf(t, "../../../../.ci/released"))
-	require.NotEmpty(t, releases)
-	for _, name := range releases {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			test(t, filepath.Join(strings.TrimSpace(outputOf(t, "../../../../.ci/released", name)), "leat"))
-		})
-	}
 }
 
 func outputOf(t *testing.T, program string, args ...string) string {

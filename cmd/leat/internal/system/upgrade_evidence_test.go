@@ -3,6 +3,7 @@ package system
 import (
 	"fmt"
 	"net/http"
+	"os"
 	"path"
 	"path/filepath"
 	"slices"
@@ -21,7 +22,7 @@ import (
 // both before and after the upgrade.
 func TestUpgradeKeepsEvidence(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, program string) {
+	forEachFormat(t, func(t *testing.T, program string) {
 		url, folder := dbtest.URL(dbtest.NewEmpty(t)), t.TempDir()
 		early, late, private := filepath.Join(folder, "early"), filepath.Join(folder, "late"), filepath.Join(folder, "signing.key")
 		key := fileWith(t, offline(t, exitOK, "signing-key", "create", private))
@@ -30,6 +31,10 @@ func TestUpgradeKeepsEvidence(t *testing.T) {
 		erasing, _ := old.Try("POST /v1/erase", `{"routingKey":"nobody"}`)
 		erases := erasing != http.StatusNotFound
 		compacts, signs := old.SQL(`select to_regclass('leat.stream_keys')`) != "", old.SQL(`select to_regclass('leat.tree_segments')`) != ""
+		erasedByKey := exitOK
+		if old.SQL(`select to_regclass('leat.nightly_erasures')`) != "" {
+			erasedByKey = exitRefused // the release remembers both archives, so an erasure is unfinished until their next runs
+		}
 		if signs {
 			old.Stop(syscall.SIGTERM)
 			serve = append(serve, "--signing-key", private)
@@ -81,7 +86,7 @@ func TestUpgradeKeepsEvidence(t *testing.T) {
 		verify(early, late)
 		if erases { // erase one message that only the archive has, and one that retention has kept
 			old.cli("erase", "--key", "gone-ada", "--archive", early, "--yes")
-			old.cli("erase", "--key", "ndjson-ada", "--yes")
+			require.Equal(t, erasedByKey, clitest.Start(t, program, os.Environ(), "erase", "--key", "ndjson-ada", "--yes", "--url", old.URL).Wait())
 			for range 2 {
 				old.Publishf("later", `{"payload":1}`)
 				old.cli("archive", "--to", early)
@@ -109,7 +114,11 @@ func TestUpgradeKeepsEvidence(t *testing.T) {
 		auditor = slices.Concat(auditor, []string{"--key", key})
 		verify(early, late)
 		for _, name := range []string{"gone-bob", "ndjson-bob"} {
-			broker.Leat("erase", "--key", name, "--archive", early, "--yes")
+			if erase := []string{"erase", "--key", name, "--archive", early, "--yes"}; erasedByKey == exitOK {
+				broker.Leat(erase...)
+			} else {
+				require.Contains(t, broker.Exits(erasedByKey, "", erase...).Errs, "until the next leat archive --to "+late)
+			}
 		}
 		broker.Leat("archive", "--to", late)
 		verify(early, late)

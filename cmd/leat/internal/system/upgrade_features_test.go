@@ -17,7 +17,7 @@ import (
 
 func TestUpgradeKeepsErasures(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, program string) {
+	forEachFormat(t, func(t *testing.T, program string) {
 		url, dir := dbtest.URL(dbtest.NewEmpty(t)), t.TempDir()
 		old := serveRelease(t, program, "--database-url", url)
 		old.Sendf("PUT /v1/channels/people", `{"kind":"stream"}`)
@@ -51,7 +51,7 @@ const vhostConfiguration = `{"vhosts":{"shop":{"policies":{"bounded":{"pattern":
 
 func TestUpgradeKeepsVersionsHostsAndCompactedEvents(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, program string) {
+	forEachFormat(t, func(t *testing.T, program string) {
 		url, dir := dbtest.URL(dbtest.NewEmpty(t)), t.TempDir()
 		old := serveRelease(t, program, "--database-url", url, "--projections=false")
 		if old.SQL(`select to_regclass('leat.stream_keys')`) == "" {
@@ -109,10 +109,10 @@ func (r releasedBroker) declareOverAMQP(vhost, queue string, arguments rabbit.Ta
 	require.NoError(r.T, err)
 }
 
-// A cron job may keep archiving with the old program.
+// A cron job may keep archiving with the last release's program. Release 1.3.0 adds files with the oldest kind of index.
 func TestArchiveOfOldAndNewPrograms(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, program string) {
+	forReleases(t, []string{"1.3.0", lastVersion(t)}, func(t *testing.T, program string) {
 		dir := t.TempDir()
 		broker := serveProcess(t, "--database-url", dbtest.URL(dbtest.New(t)))
 		broker.Sendf("PUT /v1/channels/people", `{"kind":"stream"}`)

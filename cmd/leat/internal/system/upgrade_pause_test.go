@@ -38,9 +38,8 @@ const (
 // under load. The pause is the longest time that any worker went without a publish confirmation from either broker.
 func TestUpgradePause(t *testing.T) {
 	t.Parallel()
-	releases := strings.Fields(outputOf(t, "../../../../.ci/released"))
-	last := releases[len(releases)-1]
-	program := filepath.Join(strings.TrimSpace(outputOf(t, "../../../../.ci/released", last)), "leat")
+	last := selected(t, lastVersion(t))[0]
+	program := filepath.Join(lastRelease(t), "leat")
 	clitest.Program(t) // build the binary now, so that compiling it does not disturb the measurement
 	for size := range strings.SplitSeq(cmp.Or(*upgradeMessages, "1000"), ",") {
 		t.Run(size, func(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 // A queue keeps the default retries of the release that declared it, until a configuration that omits them is applied.
 func TestUpgradeKeepsDefaultRetries(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, program string) {
+	forEachFormat(t, func(t *testing.T, program string) {
 		const configuration = `{"channels":{"listed":{}}}`
 		const patient = `{"policy":{"retry":{"baseDelay":"2h"}}}`
 		url, dir, file := dbtest.URL(dbtest.NewEmpty(t)), t.TempDir(), filepath.Join(t.TempDir(), "leat.json")
@@ -28,6 +28,12 @@ func TestUpgradeKeepsDefaultRetries(t *testing.T) {
 			return // the earliest releases have no configuration files
 		}
 		old.Sendf("PUT /v1/channels/patient", patient)
+		const today = "20 1h0m0s"
+		retries := func(p *process, queue string) string {
+			policy := clitest.Decode[api.Channel](t, p.Get("/v1/channels/"+queue)).Policy
+			return fmt.Sprint(policy.MaxDeliveries, " ", policy.Retry.MaxDelay)
+		}
+		listed, waiting := retries(old.Process, "listed"), retries(old.Process, "patient")
 		old.Stop(syscall.SIGTERM)
 
 		broker := serveProcess(t, "--database-url", url, "--config", file)
@@ -38,9 +44,8 @@ func TestUpgradeKeepsDefaultRetries(t *testing.T) {
 		broker.Leat("rebuild")
 		broker.Leat("verify")
 		for _, p := range []*clitest.Process{broker, serveProcess(t, "--database-url", restored)} {
-			for queue, want := range map[string]string{"listed": "5 30s", "patient": "5 30s", "new": "20 1h0m0s"} {
-				policy := clitest.Decode[api.Channel](t, p.Get("/v1/channels/"+queue)).Policy
-				require.Equal(t, want, fmt.Sprint(policy.MaxDeliveries, " ", policy.Retry.MaxDelay), queue)
+			for queue, want := range map[string]string{"listed": listed, "patient": waiting, "new": today} {
+				require.Equal(t, want, retries(p, queue), queue)
 			}
 		}
 
@@ -49,6 +54,10 @@ func TestUpgradeKeepsDefaultRetries(t *testing.T) {
 		}
 		require.Empty(t, plan(string(broker.Get("/v1/config"))))
 		changes := plan(configuration)
+		if listed == today { // since 1.15.0
+			require.Empty(t, changes)
+			return
+		}
 		require.Len(t, changes, 1)
 		require.Equal(t, []api.SettingChange{
 			{Setting: "policy.maxDeliveries", From: []byte(`5`), To: []byte(`20`)},

@@ -17,7 +17,7 @@ import (
 
 func TestUpgradeCrashedDataFolder(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, program string) {
+	forEachFormat(t, func(t *testing.T, program string) {
 		folder := clitest.DataFolder(t)
 		old := serveRelease(t, program, "--data", folder)
 		data := old.fill()
@@ -25,6 +25,10 @@ func TestUpgradeCrashedDataFolder(t *testing.T) {
 		last, hasHome := old.SQL(`select max(position) from leat.events`), old.SQL(`select to_regclass('leat.home')`) != ""
 		unlogged := old.SQL(`select relpersistence from pg_class where oid = 'leat.queue_runs'::regclass`) == "u"
 		old.SQL(`create table carts ()`)
+		handedOver := "carts outbox outbox_offset_seq"
+		if old.SQL(`select pg_has_role(oid, 'leat', 'member') from pg_roles where rolname = 'leat_application'`) == "f" {
+			handedOver = "" // the login for applications is no superuser, so these tables are an operator's
+		}
 		clitest.KillEverything(t, old.Process, folder)
 
 		restored, notes := restoreArchive(t, data.archive)
@@ -39,7 +43,7 @@ func TestUpgradeCrashedDataFolder(t *testing.T) {
 			}
 		}
 		require.Equal(t, "p", broker.SQL(`select relpersistence from pg_class where oid = 'leat.queue_runs'::regclass`))
-		require.Equal(t, "carts outbox outbox_offset_seq", broker.SQL(ownedByApplicationsSQL))
+		require.Equal(t, handedOver, broker.SQL(ownedByApplicationsSQL))
 		require.Equal(t, "f", broker.SQL(`select pg_has_role('leat_application', 'leat', 'member')`))
 		data.check(broker)
 		restored, _ = restoreArchive(t, data.archive) // now with files of both releases, and an erasure
@@ -61,7 +65,7 @@ create function leat.dequeue() returns text begin atomic select convert_from(pay
 
 func TestUpgradeDatabase(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, program string) {
+	forReleases(t, allReleases(t), func(t *testing.T, program string) {
 		url := dbtest.URL(dbtest.NewEmpty(t))
 		old := serveRelease(t, program, "--database-url", url)
 		data := old.fill()
@@ -179,6 +183,7 @@ func requireFenced(t *testing.T, old releasedBroker, url string) {
 
 func TestUpgradeStopsRunningBrokers(t *testing.T) {
 	t.Parallel()
+	selected(t, lastVersion(t)) // it needs no release, so one of the two selections is enough
 	broker := serveProcess(t, "--database-url", dbtest.URL(dbtest.New(t)))
 	broker.SQL(`insert into leat.schema_versions (version_id, is_applied, checksum) values (9999, true, 'of a later release')`)
 	require.NotEqual(t, exitOK, broker.Wait())
@@ -187,7 +192,7 @@ func TestUpgradeStopsRunningBrokers(t *testing.T) {
 
 func TestUpgradeKeepsUsersAndSchedules(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, program string) {
+	forEachFormat(t, func(t *testing.T, program string) {
 		url, dir, file := dbtest.URL(dbtest.NewEmpty(t)), t.TempDir(), filepath.Join(t.TempDir(), "token")
 		args := []string{"--database-url", url}
 		if strings.Contains(outputOf(t, program, "serve", "--help"), "--durable-views") { // early releases store the views in two ways
