@@ -81,7 +81,7 @@ func ExampleClient_Replace_throttle() {
 }
 
 // A long job publishes its cursor to a versioned stream, under its message ID. A retry continues at the last cursor.
-func ExampleClient_ReadKey_checkpoints() {
+func ExampleClient_ReadKey_cursors() {
 	leat := exampletest.Client()
 	ctx := context.Background()
 	_, err := leat.DeclareChannel(ctx, "imports", api.ChannelSpec{})
