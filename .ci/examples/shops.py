@@ -88,7 +88,7 @@ def install(folder: Path) -> dict[str, str]:
 
 def lint(folders: list[Path]) -> None:
     """Go is left to make lint, which has the linter."""
-    python = {HERE: ["shops.py", str(EXAMPLES / "payments.py")]}
+    python = {HERE: ["shops.py", str(EXAMPLES / "payments.py"), str(EXAMPLES / "http_consumer.py")]}
     for folder in folders:
         if (folder / "package.json").exists():
             biome = ROOT / "api/client/typescript/node_modules/.bin/biome"

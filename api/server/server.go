@@ -41,7 +41,8 @@ const (
 const gcBallastBytes = 32 << 20
 
 // Run runs a broker until ctx ends. Then it stops the parts in an order in which no message is lost. It closes
-// the listeners in config before it returns, also if the broker cannot start.
+// the listeners in config before it returns, also if the broker cannot start. It calls config.Serving once the broker is
+// ready for requests. A private PostgreSQL needs the server's programs to be installed.
 //
 // Run changes two settings of the whole process. It puts Gin into release mode, and it sets Go's memory limit to about 75%
 // of the memory of the container or systemd unit, unless GOMEMLIMIT or debug.SetMemoryLimit has set a limit already.

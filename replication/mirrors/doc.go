@@ -3,7 +3,8 @@
 //	stream, log ─▶ source ─▶ worker, one per mirror ─▶ target: nats.go, kafka.go
 //	                            └─ checkpoint, once a second
 //
-// docs/guides/mirrors.md has the guarantees, the format of messages, and what happens when a target loses some.
+// docs/guides/mirrors.md has the guarantees. docs/reference/mirrors.md has the format of messages, and what happens
+// when a target loses some.
 //
 // This package is not part of Leat's public API, and may change in any release.
 //

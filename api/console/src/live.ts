@@ -20,6 +20,7 @@ const shared = 5 // seconds for which consoles share a response that is cheap to
 /**
  * When the user last turned to this page, or ran a command. Whatever they have done until then, in any program and at any
  * broker, has to be in each response. So only the polls of a page that stays open get responses from the broker's cache.
+ * They share these with other consoles, so that many of them cost the database no more than one.
  */
 let attended = Date.now()
 

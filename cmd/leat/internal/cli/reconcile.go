@@ -25,8 +25,13 @@ func reconcileCommand(c *cli) *cobra.Command {
 			"Exit code 3: there are differences.\n\n" +
 			"  - A message is finished when it, and all that it has led to, was acked, discarded, dropped by a full queue, or\n" +
 			"    routed by an exchange. In a stream, it is finished when each replication point that gets it has moved past it,\n" +
-			"    or retention has trimmed it. With --within, a stream without points keeps it under way until the deadline.\n" +
-			"    A message that a point has parked counts as dead.\n" +
+			"    or retention has trimmed it. A message that a point has parked counts as dead.\n" +
+			"  - In a stream without points, such as an audit trail that nobody reads, a message is finished at once. If your\n" +
+			"    reader uses no point, pass --within: the message then stays under way until the deadline.\n" +
+			"  - The effect need not be direct: an order may cause a shipment, which causes the invoice. An effect counts\n" +
+			"    once, however many paths lead to it.\n" +
+			"  - Leat does not know which channels are meant to lead to the target. So it assumes that any unfinished\n" +
+			"    descendant may still cause the effect, unless --via or --direct rules that out.\n" +
 			"  - An effect that names several messages counts for each of them.\n" +
 			"  - A correction of an effect is no second effect, and neither is a publish that was deduplicated.\n" +
 			"  - An effect that was cancelled, purged or expired before any consumer got it is no second effect. A message\n" +
