@@ -1,7 +1,7 @@
 // Package queries answers questions about channels, messages and the log. It only reads, and never waits for new events.
 // If the caller can react to an error, it is a *domain.Error.
 //
-// docs/operations/postgresql.md says which queries a standby serves, and when the primary takes over.
+// docs/reference/postgresql.md says which queries a standby serves, and when the primary takes over.
 //
 // This package is not part of Leat's public API, and may change in any release.
 //

@@ -95,7 +95,7 @@ class Commands(unittest.TestCase):
         linux("channel declare orders")
         (SHARED / "order.json").write_text('{"order":4711}')
         (SHARED / "prod.token").write_text("unused\r\n")
-        example = block("docs/operations/install.md", "powershell").replace("https://leat.example", URL)
+        example = block("docs/reference/platforms.md", "powershell").replace("https://leat.example", URL)
         commands = re.findall(r"^leat ([^>\n]*)", example, re.M)
         self.addCleanup(windows, "context unset")
         printed = [windows(line, LEAT_URL="") for line in commands]

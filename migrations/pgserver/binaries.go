@@ -50,7 +50,7 @@ type VersionError struct {
 }
 
 func (e *VersionError) Error() string {
-	return fmt.Sprintf("%s was written by PostgreSQL %d, but only %v found: install postgresql-%d, or move the data with pg_upgrade or pg_dump (docs/operations/postgresql.md)",
+	return fmt.Sprintf("%s was written by PostgreSQL %d, but only %v found: install postgresql-%d, or move the data with pg_upgrade or pg_dump (docs/reference/postgresql.md)",
 		e.Dir, e.Major, e.Found, e.Major)
 }
 

@@ -11,7 +11,7 @@ export const nginxEnvironment = { PATH: `${process.env.PATH}:/usr/sbin` }
  * the longest silence that the manual allows the broker.
  */
 export async function behindNginx(broker: Broker, use: (url: string) => Promise<void>): Promise<void> {
-  const manual = await readFile(new URL('../../../docs/operations/deployment.md', import.meta.url), 'utf8')
+  const manual = await readFile(new URL('../../../docs/reference/proxies.md', import.meta.url), 'utf8')
   const port = await freePort()
   const site = (/```nginx\n(.*?)```/s.exec(manual)?.[1] ?? '')
     .replace('listen 443 ssl', `listen 127.0.0.1:${port}`)

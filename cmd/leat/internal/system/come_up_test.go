@@ -20,7 +20,7 @@ import (
 
 const (
 	restoresPage = "../../../../docs/internals/restores.md"
-	postgresPage = "../../../../docs/operations/postgresql.md"
+	postgresPage = "../../../../docs/reference/postgresql.md"
 )
 
 // Each way in which a server comes up has the consequences that the manual's table gives, first under a broker that keeps

@@ -52,7 +52,7 @@ func newProxied(t *testing.T) *proxied {
 	a.sign("proxy", 2, forLoopback)
 	clitest.WriteFile(t, a.path("token"), token)
 	address := freeAddress(t)
-	site := recipe(t, "deployment.md", "proxy_read_timeout")
+	site := recipe(t, "../reference/proxies.md", "proxy_read_timeout")
 	for manual, ours := range map[string]string{
 		"listen 443": "listen " + address, "http://127.0.0.1:8080": broker.URL, "proxy_read_timeout 90s": "proxy_read_timeout 15s",
 		"/etc/ssl/leat.pem": a.path("proxy.crt"), "/etc/ssl/leat.key": a.path("proxy.key"),

@@ -31,7 +31,7 @@ func TestRecipeMajorUpgrade(t *testing.T) {
 		require.NoError(t, err)
 		owner.account = &syscall.Credential{Uid: info.Sys().(*syscall.Stat_t).Uid, Gid: info.Sys().(*syscall.Stat_t).Gid}
 	}
-	steps := recipe(t, "postgresql.md", "pg_upgrade")
+	steps := recipe(t, "../reference/postgresql.md", "pg_upgrade")
 
 	owner.fails("OLD=" + o.programs + "\n" + steps) // the broker still runs
 	o.trade()
@@ -40,8 +40,8 @@ func TestRecipeMajorUpgrade(t *testing.T) {
 	require.Contains(t, owner.run("OLD="+o.programs+"\n"+steps), "Upgrade Complete")
 	require.NoFileExists(t, o.path("data/delete_old_cluster.sh"))
 
-	broker = o.serve("env " + recipe(t, "postgresql.md", "LEAT_POSTGRES_BIN=") + " leat serve")
-	o.run(recipe(t, "backup.md", "--takeover") + recipe(t, "postgresql.md", "rm -r data/"))
+	broker = o.serve("env " + recipe(t, "../reference/postgresql.md", "LEAT_POSTGRES_BIN=") + " leat serve")
+	o.run(recipe(t, "backup.md", "--takeover") + recipe(t, "../reference/postgresql.md", "rm -r data/"))
 	require.Regexp(t, `^18\.`, o.sql("show server_version"))
 	o.trade()
 	o.run("leat archive --to nightly")
