@@ -60,8 +60,6 @@ type Counts struct {
 	Full *float64 `json:"full,omitempty" doc:"share of the limit that is used; 1: the queue is full"`
 	// Consumers is nil in point-in-time queries.
 	Consumers *int64 `json:"consumers,omitempty" doc:"consumers that are connected to any broker; polls do not count"`
-
-	OldestReadyAge Duration `json:"oldestReadyAge" required:"false" deprecated:"true" doc:"deprecated: use oldestReadySeconds"`
 }
 
 // ChannelList lists channels. The fields after Channels are set only in paginated responses.

@@ -30,10 +30,6 @@ type FindRequest struct {
 
 // Advance changes the request so that it continues after its response. It returns false if the search has ended.
 func (r *FindRequest) Advance(f Found) bool {
-	if r.Since == nil && r.From == 0 { // the default period of a broker up to 1.14.0 must not move with the clock
-		r.Since = f.Since
-		r.AcrossGaps = true
-	}
 	r.To = f.Searched - 1
 	r.BeforeID = f.BeforeID
 	return f.Searched > f.From

@@ -124,17 +124,11 @@ type ErasedFrame struct {
 type AssignedFrame struct {
 	Type   string         `json:"type" enum:"assigned"`
 	Leases []domain.Lease `json:"leases" nullable:"false" doc:"all partitions that the member has now; other members get the messages of all other partitions"`
-
-	Partitions []int `json:"partitions" nullable:"false" required:"false" deprecated:"true" doc:"deprecated: use leases"`
 }
 
 // AssignedFrameOf makes the frame for a member that now holds the given leases.
 func AssignedFrameOf(held []domain.Lease) AssignedFrame {
-	frame := AssignedFrame{Type: FrameAssigned, Leases: append([]domain.Lease{}, held...), Partitions: make([]int, len(held))}
-	for i, lease := range held {
-		frame.Partitions[i] = lease.Partition
-	}
-	return frame
+	return AssignedFrame{Type: FrameAssigned, Leases: append([]domain.Lease{}, held...)}
 }
 
 // ConsumingFrame confirms that a push consumer has started, and reports its settings.

@@ -49,7 +49,6 @@ type Published struct {
 	Error           *ProblemItem     `json:"error,omitempty" doc:"with partial=true: why this message was not stored"`
 	Version         int64            `json:"version,omitempty" doc:"versioned streams: number of the message among those of its routing key, from 1"`
 	PublishedAt     *time.Time       `json:"publishedAt,omitempty" doc:"only if the first message has expectedBasis, and this one is no duplicate"`
-	Warning         string           `json:"warning,omitempty" doc:"only from a broker of an earlier release, which accepts a message that expires before it is due"`
 }
 
 // PublishResult is the response to a publish. It has one element for each message, in the same order.

@@ -51,11 +51,6 @@ type Latencies struct {
 	P90   Seconds `json:"p90Seconds"`
 	P99   Seconds `json:"p99Seconds"`
 	Max   Seconds `json:"maxSeconds"`
-
-	P50Duration Duration `json:"p50" required:"false" deprecated:"true" doc:"deprecated: use p50Seconds"`
-	P90Duration Duration `json:"p90" required:"false" deprecated:"true" doc:"deprecated: use p90Seconds"`
-	P99Duration Duration `json:"p99" required:"false" deprecated:"true" doc:"deprecated: use p99Seconds"`
-	MaxDuration Duration `json:"max" required:"false" deprecated:"true" doc:"deprecated: use maxSeconds"`
 }
 
 // ConsumerList lists consumers: those that are connected, and then those that took or settled messages. In both parts, the most
@@ -122,8 +117,6 @@ type Projection struct {
 	LagSeconds   Seconds            `json:"lagSeconds" doc:"age of the first event that the projection does not include"`
 	MovedAt      time.Time          `json:"movedAt"`
 	Failure      *ProjectionFailure `json:"failure,omitempty" doc:"the event that the projection could not apply; it waits there until an operator calls retry or skip"`
-
-	Lag Duration `json:"lag" required:"false" deprecated:"true" doc:"deprecated: use lagSeconds"`
 }
 
 // ProjectionFailure says why a projection waits.

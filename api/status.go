@@ -42,7 +42,7 @@ type Status struct {
 
 	PausedSchedules []string `json:"pausedSchedules,omitempty" nullable:"false" doc:"the names of all paused schedules"`
 
-	NightlyArchives []NightlyArchive `json:"nightlyArchives,omitzero" required:"false" nullable:"false" doc:"archives that leat archive has written more than once, for which retention and erasures wait; absent if the broker is older than 1.15.0"`
+	NightlyArchives []NightlyArchive `json:"nightlyArchives" nullable:"false" doc:"archives that leat archive has written more than once, for which retention and erasures wait"`
 }
 
 // Restored says when a broker detected that the database was restored or replaced.
@@ -75,8 +75,6 @@ type Tail struct {
 type Broker struct {
 	ID    string    `json:"id" doc:"the host name and a random part; new at each start"`
 	Since time.Time `json:"since"`
-
-	Tail string `json:"tail" enum:"wal,notify" required:"false" deprecated:"true" doc:"deprecated: use tail.mode in that broker's status"`
 }
 
 // Database is the PostgreSQL server behind the broker.
@@ -148,8 +146,6 @@ type Difference struct {
 type RebuildResult struct {
 	Messages    int64   `json:"messages" doc:"number of messages in the queue views"`
 	TookSeconds Seconds `json:"tookSeconds"`
-
-	Took Duration `json:"took" required:"false" deprecated:"true" doc:"deprecated: use tookSeconds"`
 }
 
 // Readiness is the response of the health routes.

@@ -80,8 +80,6 @@ type Point struct {
 	Members    []PointMember    `json:"members" nullable:"false" doc:"consumers that read with the point now"`
 	Lost       int64            `json:"lost,omitempty" doc:"number of messages from next on that retention has removed; readers get offset_gone until the point is reset"`
 
-	Age Duration `json:"age" required:"false" deprecated:"true" doc:"deprecated: use lagSeconds"`
-
 	MaxAttempts int    `json:"maxAttempts,omitempty" doc:"reported failures after which the point gives up on a message"`
 	ParkIn      string `json:"parkIn,omitempty" doc:"queue for such messages; absent: the point stops at them"`
 	Retry       *Retry `json:"retry,omitempty" doc:"backoff between attempts"`

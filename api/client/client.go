@@ -78,10 +78,6 @@ type Client struct {
 // errNotURL does not quote the URL, which may have a password.
 var errNotURL = errors.New("parse server URL: not of the form http://host:port")
 
-// errBrokerTooOld refuses a broker where going on would give a wrong result. Most requests need no such check, because a broker
-// refuses the fields that it does not know.
-var errBrokerTooOld = errors.New("the broker is too old for this client: upgrade the broker")
-
 // New returns a client for the server at baseURL. It does not connect yet. For a server that listens on a Unix
 // socket, the URL is unix:/path.
 func New(baseURL string, options Options) (*Client, error) {

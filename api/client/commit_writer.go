@@ -61,7 +61,7 @@ func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) 
 	if p.autoCommit = s.commitsEnabled() && leavesTiming; p.autoCommit {
 		p.pendingFrames = append(p.pendingFrames, api.AutoCommitFrame{Type: api.FrameAutoCommit})
 	}
-	if frame.Erasures {
+	if frame.Point != "" {
 		p.pendingFrames = append(p.pendingFrames, api.AcceptErasedFrame{Type: api.FrameAcceptErased})
 	}
 	if !s.inGroup {

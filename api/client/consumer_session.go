@@ -24,9 +24,6 @@ func (k *consumer) runSession(running context.Context, sock *socket) (began bool
 	if err != nil {
 		return false, err
 	}
-	if frame.Log == "" { // it may refuse snoozes and nacks too, but only after their handlers have run
-		return false, &permanentError{errBrokerTooOld}
-	}
 	session := k.beginSession(sock, &frame)
 	defer func() { k.endSession(sock.serverError != nil, time.Duration(frame.Lease)) }()
 	if k.config.OnConsuming != nil {

@@ -31,8 +31,6 @@ type EntityCacheConfig[S any] struct {
 	Clone func(S) S
 	// Initial returns a new state for a key, before its first event. It needs Fold. Default: the zero value.
 	Initial func() S
-	// Deprecated: Strict has no effect, because an event that the fold refuses is never stored.
-	Strict bool
 }
 
 // EntityCache remembers the states of keys, so that its Update can decide and append without loading first. The broker

@@ -38,11 +38,7 @@ func (c *Client) Load(ctx context.Context, stream, key string) (api.KeyPage, err
 // LoadFrom returns the retained messages of a key from a version on. The result has no Basis, the token that validates
 // a snapshot.
 func (c *Client) LoadFrom(ctx context.Context, stream, key string, version int64) (api.KeyPage, error) {
-	page, err := c.loadKeyPages(ctx, stream, key, version, nil, "")
-	if err == nil && page.Gaps == nil && int64(len(page.Messages)) <= page.Version-max(version, 1) {
-		return api.KeyPage{}, errBrokerTooOld // it reports no gaps, so the history would pass for complete
-	}
-	return page, err
+	return c.loadKeyPages(ctx, stream, key, version, nil, "")
 }
 
 // loadKeyPages fetches a routing key's history, from a version or after a snapshot, and merges the pages. It stops early

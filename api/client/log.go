@@ -41,7 +41,7 @@ func (c *Client) NoteArchive(ctx context.Context, r api.ArchivedRange) (api.Arch
 // the original's archives, which the original loses. It needs no archive.
 //
 // The broker first repeats the erasures and revocations that its continuous archive records, and the database lacks. If it
-// cannot, it takes over anyway, and says why in Failures. A broker of 1.14.0 repeats nothing, and the result is empty.
+// cannot, it takes over anyway, and says why in Failures.
 func (c *Client) TakeOverArchive(ctx context.Context) (api.Takeover, error) {
 	return call[api.Takeover](ctx, c, request{method: http.MethodPost, path: []string{"v1", "log", "archive", "takeover"}})
 }

@@ -26,8 +26,6 @@ type Snapshots[S any] struct {
 	Fold func(state S, event api.StreamMessage) (S, error)
 	// Initial returns a new state for a key, before its first event. Default: the zero value.
 	Initial func() S
-	// Deprecated: Strict has no effect, because an event that Fold refuses is never stored.
-	Strict bool
 }
 
 // isDue reports whether so many events call for a new snapshot.

@@ -46,8 +46,7 @@ func (c *Client) dial(ctx context.Context, r request, silence time.Duration) (*s
 	defer cancel()
 	s := &socket{idleTimeout: positiveOr(silence, defaultIdleTimeout)}
 	alive := make(chan struct{}) // closed once s is initialized
-	// With Go's default User-Agent, a broker of 1.14.0 would end a subscription whose point becomes a group.
-	header := http.Header{"User-Agent": {"leat-go"}}
+	header := http.Header{}
 	if err := c.setIdentityHeaders(header); err != nil {
 		return nil, err
 	}

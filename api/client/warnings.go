@@ -23,27 +23,12 @@ func (c *Client) reportWarnings(r request, reply any) {
 		c.warn(r.path[channelSegment], reply.Warning)
 	case *api.PurgeResult:
 		c.warn(r.path[channelSegment], reply.Warning)
-	case *api.PublishResult:
-		c.warn(r.path[channelSegment], firstWarning(reply.Messages))
 	case *api.TransactionResult:
 		t, _ := r.body.(api.Transaction)
 		for i := range min(len(t.Cancel), len(reply.Cancel)) {
 			c.warn(t.Cancel[i].Queue, reply.Cancel[i].Warning)
 		}
-		for i := range min(len(t.Publish), len(reply.Publish)) {
-			c.warn(t.Publish[i].Channel, firstWarning(reply.Publish[i].Messages))
-		}
 	}
-}
-
-// firstWarning picks one warning for a batch, whose messages would otherwise flood the log.
-func firstWarning(messages []api.Published) string {
-	for i := range messages {
-		if messages[i].Warning != "" {
-			return messages[i].Warning
-		}
-	}
-	return ""
 }
 
 func (c *Client) warn(channel, warning string) {

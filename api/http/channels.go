@@ -257,8 +257,7 @@ func countsOf(c queries.ChannelStatus) *api.Counts {
 	return &api.Counts{
 		Ready: c.Ready, Delayed: c.Delayed, Retrying: c.Retrying, InFlight: c.InFlight, Dead: c.Dead, OpenCircuits: c.OpenCircuits,
 		OldestReadySeconds: api.SecondsOf(c.OldestReadyAge), OldestInFlightSeconds: api.SecondsOf(c.OldestInFlightAge),
-		OldestReadyAge: api.Duration(c.OldestReadyAge),
-		Full:           c.Full, Consumers: c.Consumers,
+		Full: c.Full, Consumers: c.Consumers,
 	}
 }
 

@@ -568,34 +568,3 @@ func TestPolicyFieldsMatchTheDatabase(t *testing.T) {
 		s.must(204, "DELETE", "/v1/channels/c", "")
 	}
 }
-
-// A client that was generated from the last release's document requires these fields. One from today's must not, so that the
-// next release can remove them.
-func TestDeprecatedFieldsAreSentButOptional(t *testing.T) {
-	t.Parallel()
-	var document struct {
-		Components struct {
-			Schemas map[string]struct {
-				Required   []string
-				Properties map[string]struct{ Deprecated bool }
-			}
-		}
-	}
-	require.NoError(t, json.Unmarshal(httpapi.Document("test"), &document))
-	sent, err := api.Marshal([]any{
-		api.Counts{}, api.Point{}, api.Latencies{}, api.Projection{}, api.Broker{}, api.RebuildResult{}, api.AssignedFrameOf(nil),
-	})
-	require.NoError(t, err)
-	var deprecated []string
-	for _, schema := range document.Components.Schemas {
-		for name, property := range schema.Properties {
-			if property.Deprecated {
-				deprecated = append(deprecated, name)
-				require.NotContains(t, schema.Required, name)
-				require.Contains(t, string(sent), `"`+name+`":`)
-			}
-		}
-	}
-	slices.Sort(deprecated)
-	require.Equal(t, []string{"age", "lag", "max", "oldestReadyAge", "p50", "p90", "p99", "partitions", "tail", "took"}, slices.Compact(deprecated))
-}

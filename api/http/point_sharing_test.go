@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"net/http"
 	"testing"
 	"time"
 
@@ -20,7 +19,7 @@ import (
 // joinPoint subscribes with the point "p", as a current client does.
 func (s site) joinPoint(t *testing.T, query string) (*websocket.Conn, api.SubscribedFrame) {
 	t.Helper()
-	conn := s.connect("/v1/streams/s/subscribe?point=p&from=earliest&"+query, http.Header{"User-Agent": {"test"}})
+	conn := s.connect("/v1/streams/s/subscribe?point=p&from=earliest&"+query, nil)
 	frame := readFrame[api.SubscribedFrame](t, conn)
 	require.Equal(t, api.FrameSubscribed, frame.Type)
 	return conn, frame

@@ -1,7 +1,6 @@
 package httpapi_test
 
 import (
-	"net/http"
 	"os"
 	"regexp"
 	"strings"
@@ -17,7 +16,7 @@ import (
 // subscribed returns the first frame of a subscription to the stream "s", which stays open.
 func (s site) subscribed(t *testing.T, query string) api.SubscribedFrame {
 	t.Helper()
-	frame := readFrame[api.SubscribedFrame](t, s.connect("/v1/streams/s/subscribe?"+query, http.Header{"User-Agent": {"test"}}))
+	frame := readFrame[api.SubscribedFrame](t, s.connect("/v1/streams/s/subscribe?"+query, nil))
 	require.Equal(t, api.FrameSubscribed, frame.Type)
 	return frame
 }

@@ -246,7 +246,7 @@ func (s *server) respondWithPlacedPoint(c *call, status int) error {
 func pointOf(p *eventstore.Point) api.Point {
 	wire := api.Point{
 		Stream: p.Stream, Point: p.Name, Epoch: p.Next.Epoch, Next: p.Next.Offset, End: p.End, Lag: p.Lag, Lost: p.Lost,
-		LagSeconds: api.SecondsOf(p.Age), Age: api.Duration(p.Age), MaxAttempts: p.MaxAttempts, ParkIn: p.ParkIn,
+		LagSeconds: api.SecondsOf(p.Age), MaxAttempts: p.MaxAttempts, ParkIn: p.ParkIn,
 		Paused: p.Paused, CreatedAt: p.CreatedAt.UTC(), Members: make([]api.PointMember, len(p.Members)),
 		Retry: &p.Retry, Match: p.Match, Generation: p.Generation, SingleActive: p.SingleActive, Retrying: p.Retrying,
 		ExpectedWait: api.Duration(p.ExpectedWait), HoldKeys: p.HoldKeys, HeldKeys: p.HeldKeys,

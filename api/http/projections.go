@@ -34,7 +34,7 @@ func (s *server) projections(ctx context.Context) ([]api.Projection, error) {
 func projectionOf(p *queries.Projection) api.Projection {
 	wire := api.Projection{
 		Name: p.Name, Generation: p.Generation, Version: p.Version, State: p.State, Stopped: p.Stopped, Position: p.Position,
-		LagPositions: int64(p.Settled - p.Position), LagSeconds: api.SecondsOf(p.Lag), Lag: api.Duration(p.Lag), MovedAt: p.MovedAt.UTC(),
+		LagPositions: int64(p.Settled - p.Position), LagSeconds: api.SecondsOf(p.Lag), MovedAt: p.MovedAt.UTC(),
 	}
 	if p.FailedPosition != nil && p.FailedAt != nil {
 		wire.Failure = &api.ProjectionFailure{Position: *p.FailedPosition, At: p.FailedAt.UTC(), Error: p.Error}

@@ -87,7 +87,6 @@ func statisticsOf(s *queries.Statistics) api.Statistics {
 func latenciesOf(l queries.Latencies) api.Latencies {
 	return api.Latencies{
 		Count: l.Count, P50: api.SecondsOf(l.P50), P90: api.SecondsOf(l.P90), P99: api.SecondsOf(l.P99), Max: api.SecondsOf(l.Max),
-		P50Duration: api.Duration(l.P50), P90Duration: api.Duration(l.P90), P99Duration: api.Duration(l.P99), MaxDuration: api.Duration(l.Max),
 	}
 }
 

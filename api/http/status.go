@@ -84,12 +84,8 @@ func (s *server) getStatus(c *call) error {
 	for _, t := range s.Tasks.List() {
 		wire.Tasks = append(wire.Tasks, taskOf(t))
 	}
-	tail := wire.Tail.Mode
-	if len(status.Brokers) > 1 { // the mode of other brokers is unknown, but all of them use LISTEN
-		tail = "notify"
-	}
 	for i, b := range status.Brokers {
-		wire.Brokers[i] = api.Broker{ID: b.ID, Since: b.Since.UTC(), Tail: tail}
+		wire.Brokers[i] = api.Broker{ID: b.ID, Since: b.Since.UTC()}
 	}
 	for i, n := range status.Sessions {
 		wire.Sessions[i] = api.Sessions{Application: n.Application, Count: n.Count}
@@ -191,6 +187,5 @@ func (s *server) rebuildViews(c *call) error {
 	if err != nil {
 		return err
 	}
-	took := time.Since(started)
-	return c.respond(http.StatusOK, api.RebuildResult{Messages: messages, TookSeconds: api.SecondsOf(took), Took: api.Duration(took)})
+	return c.respond(http.StatusOK, api.RebuildResult{Messages: messages, TookSeconds: api.SecondsOf(time.Since(started))})
 }

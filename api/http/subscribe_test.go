@@ -167,7 +167,7 @@ func TestSubscribeSSE(t *testing.T) {
 	l.block()
 	require.Regexp(t, `^id: 7:2\n`, event(l.block))
 	s.stream.Assign(domain.Lease{Partition: 1, Generation: 17})
-	require.Equal(t, "event: assigned\ndata: {\"type\":\"assigned\",\"leases\":[\"1:17\"],\"partitions\":[1]}\n", event(l.block))
+	require.Equal(t, "event: assigned\ndata: {\"type\":\"assigned\",\"leases\":[\"1:17\"]}\n", event(l.block))
 
 	// With a filter, heartbeats contain the position.
 	filtered := s.open("/v1/streams/s/subscribe?key=a.%23", "text/event-stream")

@@ -50,10 +50,6 @@ type SubscriberConfig struct {
 	// DeliverErased delivers the erased messages of a stream, for a handler that acts on erasures. They have no payload, and
 	// only the metadata leat-erased. One that is nacked, or cannot be unmarshaled, is skipped. Default: all are skipped.
 	DeliverErased bool
-	// SkipErased has no effect.
-	//
-	// Deprecated: erased messages are skipped unless DeliverErased is set.
-	SkipErased bool
 
 	// CloseTimeout is how long handlers may still ack messages after Close, or after the
 	// end of the context. Default: 10 s.

@@ -23,7 +23,6 @@ import (
 // NightlyLog is a broker that keeps track of its nightly archives. eventstore.Store describes the methods.
 type NightlyLog interface {
 	ErasingSource
-	// NightlyArchives returns errors.ErrUnsupported for a broker that keeps no such list.
 	NightlyArchives(ctx context.Context) ([]eventstore.NightlyArchive, error)
 	ReportNightlyArchive(ctx context.Context, a eventstore.NightlyArchive) error
 	AdvanceNightlyErasures(ctx context.Context, archive string, progress []eventstore.ErasureProgress) ([]eventstore.NightlyErasure, error)
@@ -44,13 +43,10 @@ type Ran struct {
 // archive is a nightly one: the broker keeps the events and the erasures that it lacks, and each run applies the latter.
 func Run(ctx context.Context, log NightlyLog, location string, format Format, progress func(done, end domain.Position)) (Ran, error) {
 	known, err := log.NightlyArchives(ctx)
-	n := &nightlyRun{log: log, known: known}
-	if errors.Is(err, errors.ErrUnsupported) {
-		n.Manifest, n.Added, err = Write(ctx, log, location, format, progress)
-		return n.Ran, err
-	} else if err != nil {
+	if err != nil {
 		return Ran{}, err
 	}
+	n := &nightlyRun{log: log, known: known}
 	if n.location, err = Locate(location); err != nil {
 		return Ran{}, err
 	}
@@ -230,7 +226,7 @@ func (e *Eraser) NightlyID(ctx context.Context, log NightlyLog) (string, error) 
 		return "", nil
 	}
 	known, err := log.NightlyArchives(ctx)
-	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
+	if err != nil {
 		return "", err
 	}
 	location, err := Locate(e.location)

@@ -129,6 +129,7 @@ func (s *Stream) Subscribe(_ context.Context, r domain.SubscribeRequest) (api.Su
 		}
 		s.holderByPoint[r.Point] = sub
 		at.AutoCommit = sub.enableAutoCommit
+		at.AcceptErased = func() {} // nothing is erased here
 		if at.Member == "" {
 			at.Member = "somebody"
 		}

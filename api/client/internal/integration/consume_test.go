@@ -324,15 +324,6 @@ func TestConsumeStops(t *testing.T) {
 	}, timeout, time.Millisecond, "no attempt counts")
 }
 
-func TestConsumeRefusesABrokerWithoutALog(t *testing.T) {
-	t.Parallel()
-	q, server := newFakeQueue(t, "standard", time.Minute)
-	q.log = ""
-	q.publish("k")
-	err := connect(t, server.URL).Consume(t.Context(), "q", client.ConsumeConfig{}, func(context.Context, api.Delivery) error { return client.ErrStop })
-	require.ErrorContains(t, err, "the broker is too old")
-}
-
 // A handler's error is logged, and a snooze is not.
 func TestConsumeLogsErrors(t *testing.T) {
 	t.Parallel()

@@ -23,7 +23,6 @@ import (
 type fakeQueue struct {
 	mode  string
 	lease time.Duration
-	log   domain.LogID
 
 	mu       sync.Mutex
 	messages []*fakeMessage // unsettled messages, in order
@@ -55,7 +54,7 @@ type anyFrame struct {
 
 func newFakeQueue(t *testing.T, mode string, lease time.Duration) (*fakeQueue, *httptest.Server) {
 	t.Helper()
-	q := &fakeQueue{mode: mode, lease: lease, log: "00000000000000a1", paused: map[*websocket.Conn]bool{}, changed: make(chan struct{})}
+	q := &fakeQueue{mode: mode, lease: lease, paused: map[*websocket.Conn]bool{}, changed: make(chan struct{})}
 	mux := http.NewServeMux()
 	var sessions sync.WaitGroup
 	mux.HandleFunc("GET /v1/queues/q/consume", func(w http.ResponseWriter, r *http.Request) {
@@ -93,7 +92,7 @@ func (q *fakeQueue) serve(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	prefetch, _ := strconv.Atoi(r.URL.Query().Get("prefetch"))
-	q.send(conn, api.ConsumingFrame{Type: api.FrameConsuming, Log: q.log, Queue: "q", Mode: q.mode, Prefetch: prefetch, Lease: api.Duration(q.lease)})
+	q.send(conn, api.ConsumingFrame{Type: api.FrameConsuming, Log: "00000000000000a1", Queue: "q", Mode: q.mode, Prefetch: prefetch, Lease: api.Duration(q.lease)})
 	var pusher sync.WaitGroup
 	pusher.Go(func() { q.push(ctx, conn, prefetch) })
 	pusher.Go(func() { ping(ctx, conn) })

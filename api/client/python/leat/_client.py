@@ -206,7 +206,7 @@ class AsyncClient(EventStore, DeadLetters):
         except Error as error:
             error.uncertain |= bool(lost)
             raise
-        log_warnings(queue, [*result.get("cancel", ()), *result["publish"][0]["messages"]])
+        log_warnings(queue, result.get("cancel", ()))
         return result["publish"][0]["messages"][0]
 
     def _message(

@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from leat._batch_retries import RetryBatches
-from leat._errors import BatchError, Error, Nack, Snooze, Stop, decisive, is_release, reason, refusal, stack, too_old
+from leat._errors import BatchError, Error, Nack, Snooze, Stop, decisive, is_release, reason, refusal, stack
 from leat._message import Message, read
 from leat._payload import PayloadError
 from leat._reader import Item, Reader, Work
@@ -107,8 +107,6 @@ class Consumer(Reader):
             log.warning(text, self.name(), ", ".join(receipts))
 
     def begin(self, frame: ConsumingFrame) -> None:
-        if "log" not in frame:  # it may refuse snoozes and nacks too, but only after their handlers have run
-            raise too_old()
         if self.log != frame["log"]:  # in another log, earlier receipts mean something else
             self._take_back(list(self.held))
             self.settlements = {}

@@ -16,7 +16,7 @@ class Error(Exception):
 
     code: str
     """machine-readable. The client itself adds unreachable, connection_lost, unexpected_answer, timeout,
-    history_trimmed, flow_failed, not_processed, offset_mismatch and broker_too_old
+    history_trimmed, flow_failed, not_processed and offset_mismatch
     """
     detail: str
     """a human-readable description"""
@@ -48,10 +48,6 @@ class Expired(TimeoutError):
         """:param uncertain: whether that has ended a blocking request which the broker may have got."""
         super().__init__("timed out")
         self.uncertain = uncertain
-
-
-def too_old() -> Error:
-    return Error("broker_too_old", "The broker is too old for this client. Upgrade the broker.")
 
 
 def refusal(problem: Problem, retry_after: float = 0) -> Error:

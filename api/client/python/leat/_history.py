@@ -8,7 +8,6 @@ from datetime import date, time, timedelta
 from enum import Enum
 from typing import Any
 
-from leat._errors import too_old
 from leat._message import Message, read
 from leat._payload import PayloadError, dumps
 from leat._transport import Transport
@@ -96,8 +95,6 @@ def naming(event: Message, error: PayloadError) -> PayloadError:
 
 async def load_from(client: Transport, stream: str, key: str, version: int) -> History:
     history, _ = await load_pages(client, stream, key, version)
-    if not history.gaps and len(history.messages) <= history.version - max(version, 1):
-        raise too_old()  # it reports no gaps, so the history would pass for complete
     return history
 
 

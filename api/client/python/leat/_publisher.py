@@ -13,7 +13,6 @@ from leat._message import pauses
 from leat._time_limit import Attempts
 from leat._tracing import current_span, on_behalf_of
 from leat._transport import Transport
-from leat._warnings import log_warnings
 from leat.types import Published
 
 log = logging.getLogger("leat")
@@ -165,7 +164,6 @@ class Publisher(ABC):
         parameters = {"name": self.channel, "partial": True}
         path = "/v1/channels/{name}/messages"
         result = await self.client._send("POST", path, parameters, body, silence=45, headers={"Prefer": "wait=0"})
-        log_warnings(self.channel, result["messages"])
         return [
             Error(error["code"], error["detail"], field=error.get("field"), retryable=error["code"] in TEMPORARY)
             if (error := response.get("error"))

@@ -139,7 +139,7 @@ class Subscription(Reader):
             self.moved = True  # the point was reset while this client was disconnected
         if self.paused or frame.get("paused"):
             self.moved = True  # the broker reports erasures only for the messages of this connection
-        self.erasures_due = frame.get("erasures", False)
+        self.erasures_due = "point" in frame
         self.holds_keys = frame.get("holdKeys", False)
         self.generation = generation
         if (count := frame.get("partitionCount", 0)) != self.partition_count:

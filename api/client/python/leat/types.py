@@ -138,8 +138,6 @@ ArchivedRange = TypedDict(
 class AssignedFrame(TypedDict):
     leases: list[str]
     """all partitions that the member has now; other members get the messages of all other partitions"""
-    partitions: NotRequired[list[int]]
-    """deprecated: use leases"""
     type: Literal["assigned"]
 
 
@@ -190,8 +188,6 @@ class Broker(TypedDict):
     id: str
     """the host name and a random part; new at each start"""
     since: str
-    tail: NotRequired[Literal["wal", "notify"]]
-    """deprecated: use tail.mode in that broker's status"""
 
 
 class CancelRequest(TypedDict):
@@ -617,8 +613,6 @@ class Counts(TypedDict):
     inFlight: int
     oldestInFlightSeconds: float
     """time since the oldest delivery that is not settled; 0 if no message is in flight"""
-    oldestReadyAge: NotRequired[str]
-    """deprecated: use oldestReadySeconds"""
     oldestReadySeconds: float
     """time since the oldest ready message was published; 0 if no message is ready"""
     openCircuits: int
@@ -1335,17 +1329,9 @@ class KeyVersion(TypedDict):
 class Latencies(TypedDict):
     count: int
     """number of messages; 0: there are no percentiles"""
-    max: NotRequired[str]
-    """deprecated: use maxSeconds"""
     maxSeconds: float
-    p50: NotRequired[str]
-    """deprecated: use p50Seconds"""
     p50Seconds: float
-    p90: NotRequired[str]
-    """deprecated: use p90Seconds"""
     p90Seconds: float
-    p99: NotRequired[str]
-    """deprecated: use p99Seconds"""
     p99Seconds: float
 
 
@@ -1823,8 +1809,6 @@ class Plan(TypedDict):
 
 
 class Point(TypedDict):
-    age: NotRequired[str]
-    """deprecated: use lagSeconds"""
     createdAt: str
     end: int
     """offset that the stream's next message will get"""
@@ -2216,8 +2200,6 @@ class Projection(TypedDict):
     """the event that the projection could not apply; it waits there until an operator calls retry or skip"""
     generation: int
     """number of this build; each rebuild makes a new generation"""
-    lag: NotRequired[str]
-    """deprecated: use lagSeconds"""
     lagPositions: int
     """number of positions that the projection is behind the settled position"""
     lagSeconds: float
@@ -2320,8 +2302,6 @@ class Published(TypedDict):
     """channels that got a copy through links"""
     version: NotRequired[int]
     """versioned streams: number of the message among those of its routing key, from 1"""
-    warning: NotRequired[str]
-    """only from a broker of an earlier release, which accepts a message that expires before it is due"""
 
 
 class PurgeDeadLettersRequest(TypedDict):
@@ -2394,8 +2374,6 @@ class Readiness(TypedDict):
 class RebuildResult(TypedDict):
     messages: int
     """number of messages in the queue views"""
-    took: NotRequired[str]
-    """deprecated: use tookSeconds"""
     tookSeconds: float
 
 
@@ -3260,8 +3238,8 @@ class Status(TypedDict):
     """which log the database holds"""
     lastPosition: int
     """last position that the log's sequence has given out"""
-    nightlyArchives: NotRequired[list[NightlyArchive]]
-    """archives that leat archive has written more than once, for which retention and erasures wait; absent if the broker is older than 1.15.0"""
+    nightlyArchives: list[NightlyArchive]
+    """archives that leat archive has written more than once, for which retention and erasures wait"""
     open: bool
     """true: there are no users, so every client that reaches the broker may do everything"""
     openCircuits: int

@@ -179,10 +179,6 @@ def overlapping_updates_get_the_same_result(s: Stage) -> None:
 
 
 def a_trimmed_history_is_not_decided_on(s: Stage) -> None:
-    def without_gaps(_: str, forward: Forward) -> tuple[int, Any]:
-        status, response = forward()
-        return status, {name: value for name, value in response.items() if name != "gaps"}
-
     s.declare("stream", versioned=True, retention={"messages": 1002})
     stored = s.api.append(s.channel, "ann", *range(1005), expected_version=0)
     eventually(lambda: s.api.load(s.channel, "ann", from_version=1005).first == 4)
@@ -201,9 +197,6 @@ def a_trimmed_history_is_not_decided_on(s: Stage) -> None:
     erasure = {"from": 1004, "to": 1004, "cause": "erasure"}
     assert allowed["gaps"][:2] == [{"from": 1, "to": 3, "cause": "retention"}, erasure]
     assert loaded["gaps"][:2] == [{"from": 3, "to": 3, "cause": "retention"}, erasure]
-    with proxy(s.broker, without_gaps) as url:
-        whole, partial = calls(s, *({"method": "load", "key": "ann", "from": n} for n in (1005, 1004)), url=url)
-    assert len(whole["events"]) == 1 and "too old" in partial["error"].replace("_", " ")
 
 
 def a_snapshot_may_cover_what_was_trimmed(s: Stage) -> None:

@@ -1,4 +1,4 @@
-"""A consumer against a fake broker: one that is slow to respond, and one that is too old."""
+"""A consumer against a fake broker that is slow to respond."""
 
 from __future__ import annotations
 
@@ -45,23 +45,5 @@ def test_leases_are_extended_while_an_ack_waits() -> None:
             with pytest.raises(leat.Error, match="4500"):
                 await client.consume("q", handle, concurrency=2)
         assert extended.result() == ["9:2"]
-
-    asyncio.run(main())
-
-
-def test_a_consumer_refuses_a_broker_that_names_no_log() -> None:
-    async def serve(request: web.Request) -> web.WebSocketResponse:
-        socket = web.WebSocketResponse()
-        await socket.prepare(request)
-        await socket.send_json({"type": "consuming", "mode": "standard", "lease": "1s"})
-        await socket.receive()
-        return socket
-
-    async def main() -> None:
-        app = web.Application()
-        app.router.add_get("/v1/queues/q/consume", serve)
-        async with Server(app) as server, leat.AsyncClient(str(server.make_url(""))) as client, asyncio.timeout(60):
-            with pytest.raises(leat.Error, match="too old"):
-                await client.consume("q", print)
 
     asyncio.run(main())

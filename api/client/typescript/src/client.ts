@@ -9,7 +9,7 @@ import { stringify } from './json.js'
 import { type ContentOptions, messageJson, type Received, received } from './payload.js'
 import { FailurePolicy, needs, snoozeWarning } from './policy.js'
 import { Projection, type ProjectOptions } from './projection.js'
-import { logWarnings, type Prepared, Publisher, randomId } from './publisher.js'
+import { type Prepared, Publisher, randomId } from './publisher.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
 import { checkTimeout, TimeLimit, type TimeLimitOptions } from './time_limit.js'
@@ -128,9 +128,8 @@ export class Client extends EventStore {
       .catch((error) => {
         throw lost.length > 0 ? Object.assign(error, { uncertain: true }) : error
       })
-    const published = result.publish[0]?.messages[0] as Published
-    logWarnings(this, queue, [...(result.cancel ?? []), published])
-    return published
+    logWarning(this, queue, result.cancel?.[0])
+    return result.publish[0]?.messages[0] as Published
   }
 
   /**
@@ -139,7 +138,7 @@ export class Client extends EventStore {
    */
   async cancel(queue: string, key: string): Promise<number> {
     const result = await this.call('post', '/v1/queues/{name}/cancel', { path: { name: queue }, body: { routingKey: key } })
-    logWarnings(this, queue, [result])
+    logWarning(this, queue, result)
     return result.cancelled
   }
 
@@ -182,7 +181,7 @@ export class Client extends EventStore {
   ): Promise<Schemas['RecoverResult']> {
     const body = { ...options, ...selectionOf(which) }
     const result = await this.call('post', '/v1/queues/{name}/dead-letters/recover', { path: { name: queue }, body })
-    logWarnings(this, queue, [result])
+    logWarning(this, queue, result)
     return result
   }
 
@@ -463,6 +462,13 @@ export class Client extends EventStore {
         throw failure
       }
     }
+  }
+}
+
+/** Logs the warning that the broker may have put into a result. */
+function logWarning(client: Client, channel: string, result?: { warning?: string }): void {
+  if (result?.warning) {
+    client.warn(`${channel}: ${result.warning}`)
   }
 }
 

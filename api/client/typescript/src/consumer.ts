@@ -1,7 +1,7 @@
 import { RetryBatches, shareEqualOutcomes } from './batch_retries.js'
 import { type Decode, type DecodeOptions, decoding } from './decode.js'
 import { milliseconds } from './duration.js'
-import { type LeatError, refusal, tooOld } from './error.js'
+import { type LeatError, refusal } from './error.js'
 import {
   ack,
   BatchError,
@@ -189,9 +189,6 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   }
 
   protected override begin(frame: Schemas['ConsumingFrame']): void {
-    if (!frame.log) {
-      throw tooOld() // it may refuse snoozes and nacks too, but only after their handlers have run
-    }
     this.fifo = frame.mode === 'fifo'
     this.connected = true
     this.finished = []

@@ -6,7 +6,7 @@ export class LeatError extends Error {
   override readonly name = 'LeatError'
   /**
    * Machine-readable. The client adds unreachable, connection_lost, unexpected_answer, timeout, aborted, history_trimmed,
-   * flow_failed, not_processed, offset_mismatch and broker_too_old to the codes of the broker.
+   * flow_failed, not_processed and offset_mismatch to the codes of the broker.
    */
   readonly code: string
   /** A human-readable description. */
@@ -151,8 +151,4 @@ export function noResponse(error: unknown, begun: boolean): LeatError {
     uncertain: !never,
     cause: error,
   })
-}
-
-export function tooOld(): LeatError {
-  return new LeatError('broker_too_old', 'The broker is too old for this client. Upgrade the broker.')
 }

@@ -1,7 +1,6 @@
 // The messages of a routing key in a versioned stream.
 
 import { shareClass } from './copies.js'
-import { tooOld } from './error.js'
 import { type ContentOptions, type Received, received } from './payload.js'
 import type { Sender } from './transport.js'
 import type { Published, Schemas } from './types.js'
@@ -115,9 +114,6 @@ export async function loadFrom<T, S = unknown>(
       history.partlyErased = true
     }
     if (page.next === undefined) {
-      if (!snapshot && !history.gaps && history.messages.length <= history.version - Math.max(version, 1)) {
-        throw tooOld() // it reports no gaps, so the history would pass for complete
-      }
       return page.beforeGap ? { ...history, beforeGap: true } : history
     }
     from = page.next

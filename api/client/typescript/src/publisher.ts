@@ -207,7 +207,6 @@ export class Publisher {
         (upload) => this.client.send<PublishResult>('post', '/v1/channels/{name}/messages', input, { ...upload, headers }),
         signal,
       )
-      logWarnings(this.client, this.channel, messages)
       return messages.map(({ error, ...published }) =>
         error
           ? new LeatError(error.code, error.detail, { field: error.field, retryable: temporary.includes(error.code) })
@@ -217,15 +216,6 @@ export class Publisher {
       return error instanceof LeatError
         ? error
         : new LeatError('unexpected_answer', String(error), { uncertain: true, cause: error })
-    }
-  }
-}
-
-/** Logs each different warning that the broker has put into these results. */
-export function logWarnings(client: Transport, channel: string, results: readonly { warning?: string }[]): void {
-  for (const warning of new Set(results.map((result) => result.warning))) {
-    if (warning) {
-      client.warn(`${channel}: ${warning}`)
     }
   }
 }

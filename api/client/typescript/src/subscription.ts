@@ -332,7 +332,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     if (this.auto) {
       this.write({ type: 'autoCommit' })
     }
-    if (frame.erasures) {
+    if (frame.point) {
       this.write({ type: 'acceptErased' })
     }
     this.accept([], next)

@@ -124,10 +124,6 @@ func (s *Counter) Stats(began time.Time, size int) Stats {
 		}
 		return api.SecondsOf(time.Duration(micros+0.5) * time.Microsecond)
 	}
-	span := func(percent float64) api.Duration { return api.Duration(at(percent).Duration()) }
-	f.Latency = api.Latencies{
-		Count: int64(s.latencies.GetCount()), P50: at(50), P90: at(90), P99: at(99), Max: at(100),
-		P50Duration: span(50), P90Duration: span(90), P99Duration: span(99), MaxDuration: span(100),
-	}
+	f.Latency = api.Latencies{Count: int64(s.latencies.GetCount()), P50: at(50), P90: at(90), P99: at(99), Max: at(100)}
 	return f
 }

@@ -2,7 +2,6 @@ package brokerlog
 
 import (
 	"context"
-	"errors"
 
 	"leat/api"
 	"leat/eventstore"
@@ -11,9 +10,6 @@ import (
 // NightlyArchives implements archive.NightlyLog.
 func (l Log) NightlyArchives(ctx context.Context) (archives []eventstore.NightlyArchive, err error) {
 	status, err := l.Broker.Status(ctx)
-	if err == nil && status.NightlyArchives == nil {
-		err = errors.ErrUnsupported
-	}
 	for _, a := range status.NightlyArchives {
 		archives = append(archives, eventstore.NightlyArchive{
 			ID: a.ID, Location: a.Location, From: a.From, To: a.To, RanAt: a.RanAt, Erasures: a.PendingErasures, Holding: a.HoldingSeconds.Duration(),

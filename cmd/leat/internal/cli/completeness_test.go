@@ -50,7 +50,6 @@ func TestExitCodeOfAnAnswerThatWasCut(t *testing.T) {
 		{"peek q --limit 1", `{"messages":[{}],"nextCursor":"x"}`, exitOK},
 		{"peek q --limit 2", `{"messages":[{}],"nextCursor":"x"}`, exitRefused},
 		{"find --key k", `{"complete":true}`, exitNoResult},
-		{"find --key k", omitted("period"), exitRefused}, // from a broker of 1.14.0
 		{"find --key k -o csv", `{"missing":[[1,2]]}`, exitRefused},
 		{"find --key k --across-gaps", `{"missing":[[1,2]]}`, exitNoResult},
 		{"find --key k --since 2020-01-01", omitted("retention"), exitRefused},

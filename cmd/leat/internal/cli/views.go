@@ -66,8 +66,7 @@ func (d directMaintainer) Verify(ctx context.Context, fromCheckpoint bool, limit
 func (d directMaintainer) Rebuild(ctx context.Context, wait time.Duration) (api.RebuildResult, error) {
 	began := time.Now()
 	messages, err := d.views.RebuildAs(ctx, wait, d.actor)
-	took := time.Since(began)
-	return api.RebuildResult{Messages: messages, TookSeconds: api.SecondsOf(took), Took: api.Duration(took)}, eventstore.FromPg(err)
+	return api.RebuildResult{Messages: messages, TookSeconds: api.SecondsOf(time.Since(began))}, eventstore.FromPg(err)
 }
 
 // Progress returns the progress of a rebuild.

@@ -181,16 +181,3 @@ test('consume ends with the reason if it cannot go on', async () => {
   )
   await leat.consume('nowhere', () => {}, { signal: AbortSignal.abort() })
 })
-
-test('a consumer refuses a broker that names no log', async (t) => {
-  const leat = quiet()
-  await leat.declare('unnamed-log')
-  await leat.publish('unnamed-log', 1)
-  const { parse } = JSON
-  t.mock.method(JSON, 'parse', (text: string, ...rest: []) => {
-    const value = parse(text, ...rest)
-    return value?.type === 'consuming' ? { ...value, log: undefined } : value
-  })
-  const consuming = leat.consume('unnamed-log', () => {}, { signal: AbortSignal.timeout(60_000) })
-  await assert.rejects(consuming, { code: 'broker_too_old' })
-})
