@@ -35,10 +35,10 @@
 // comes back. It is the first 8 bytes of the SHA-256 of their sorted lines.
 //
 // Up to release 1.14.0, several messages had one row: 17@errors stood for all failures of an origin, and in package inbox, 17
-// stood for all its copies. Each client still writes the shared rows of its predecessor, so that this repeats nothing during a
-// rolling deployment, and adds the note copy: or origin:. A shared row without such a note is the predecessor's, and counts for
-// all messages that it may stand for. The exception is 17@errors for a failure that has not come back, because the row with
-// its own ID tells more. A retry loop that leads back to the origin's exchange makes a message come back to all its subscribers.
+// stood for all its copies. Such rows still prevent a repeat. A client looks for one by inserting it, and adds the note copy:
+// or origin: if it was missing. So a shared row without such a note counts for all messages that it may stand for. A failure
+// that has not come back ignores 17@errors, because the row with its own ID tells more. A recalled one has no such row, and so
+// looks for 17@errors#MARK. A retry loop that leads back to the origin's exchange makes a message come back to all its subscribers.
 // A parked message shares the row 17@STREAM in the same way, with the message in its stream.
 //
 // In a serializable transaction, an inbox never reads its table. A read would take a predicate lock on a page into which all

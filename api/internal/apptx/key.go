@@ -29,9 +29,9 @@ type Entry struct {
 	// Message is zero for a business key that is independent of a message.
 	Message handled.Message
 
-	role    role     // of the first key
-	shared  []string // rows that stand for the message too, unless a note says that they belong to another
-	implied []string // shared rows that are written, but do not tell whether the message is new
+	role             role     // of the first key
+	shared           []string // rows that stand for the message too, unless a note says that they belong to another
+	sharedIfRecalled []string // rows that do so only with a recall's mark
 }
 
 // MessageEntry returns the entry for the key of a message. Without a kind, it leaves out the message's own ID, which could
@@ -63,7 +63,7 @@ func MessageEntry(kind string, m handled.Message) Entry {
 	if f.mayHaveComeBack {
 		e.shared = []string{inChannel}
 	} else {
-		e.implied = []string{inChannel}
+		e.sharedIfRecalled = []string{inChannel}
 	}
 	if f.parkedFrom != "" {
 		e.shared = append(e.shared, origin+"@"+f.parkedFrom)
@@ -156,15 +156,14 @@ func (e Entry) rows() (rows []row) {
 		}
 	}
 	mark := api.RecallOf(e.Message.Headers)
-	add(e.Keys[:1], e.role, "", mark == "")
 	if mark == "" {
+		add(e.Keys[:1], e.role, "", true)
 		add(e.Keys[1:], exclusiveRow, "", true)
+		add(e.shared, sharedRow, "", true)
+		return rows
 	}
-	add(e.implied, sharedRow, "", false)
-	add(e.shared, sharedRow, "", mark == "")
-	if mark != "" {
-		add(e.Keys[:1], e.role, "#"+mark, true)
-		add(slices.Concat(e.implied, e.shared), sharedRow, "#"+mark, true)
-	}
+	add(e.Keys[:1], e.role, "", false) // stops the original, should that come later
+	add(e.Keys[:1], e.role, "#"+mark, true)
+	add(slices.Concat(e.sharedIfRecalled, e.shared), sharedRow, "#"+mark, true)
 	return rows
 }

@@ -21,15 +21,16 @@ class Row(NamedTuple):
 
 def rows_of(message: Message | None, key: str | None) -> list[Row]:
     """Returns the rows for a business key, or else for a message. Those of a recalled copy decide with its mark."""
-    rows = message_rows(message) if message and key is None else [Row(str(key))]
     mark = getattr(message, "headers", {}).get("leat-recall")
-    if not (mark and isinstance(mark, str)):
-        return rows
-    rows = [row for n, row in enumerate(rows) if n == 0 or row.role != "exclusive"]
-    return [row._replace(decides=False) for row in rows] + [Row(f"{row.text}#{mark}", row.role) for row in rows]
+    recalled = bool(mark) and isinstance(mark, str)
+    first, *others = message_rows(message, recalled) if message and key is None else [Row(str(key))]
+    if not recalled:
+        return [first, *others]
+    marked = [Row(f"{row.text}#{mark}", row.role) for row in (first, *others) if row is first or row.role == "shared"]
+    return [first._replace(decides=False), *marked]  # the unmarked key stops the original, should that come later
 
 
-def message_rows(message: Message) -> list[Row]:
+def message_rows(message: Message, recalled: bool) -> list[Row]:
     """Returns a message's key, its own id if that is a copy's, and the rows that it shares with other messages."""
     fields = message.fields or {}
     origin = fields.get("originMessageId") or message.id
@@ -43,7 +44,8 @@ def message_rows(message: Message) -> list[Row]:
         return [Row(in_channel), Row(str(origin), "shared")]
     deaths = deaths_of(message.headers)
     lines = describe_deaths(deaths, channel)
-    shared = [Row(in_channel, "shared", may_have_come_back(deaths, channel, fields.get("publishedTo", "")))]
+    shares_row = recalled or may_have_come_back(deaths, channel, fields.get("publishedTo", ""))
+    shared = [Row(in_channel, "shared")] if shares_row else []
     match message.headers.get("leat-parked"):
         case {"stream": str(stream), "point": str(point)} if stream and point and stream != channel:
             if not lines:

@@ -75,6 +75,7 @@ def each_failure_is_a_message_of_its_own(s: Stage) -> None:
     errors.call("POST", "queues/{name}/dead-letters/return", {"filter": {"from": shipping.channel}})
     reject(shipping)
     assert drain(errors, model) == 3
+    assert not model.sql("select message from {0}.leat_inbox where message like '%.errors'"), "a row that decides nothing"
     assert last.call("POST", "queues/{name}/dead-letters/return", {"all": True})["returned"] == 3
     assert drain(in_another_client(errors), model) == 3, "a returned message keeps its key, in every client"
 
@@ -104,6 +105,50 @@ def each_point_parks_its_own_copy(s: Stage) -> None:
     assert drain(in_another_client(parking), model) == 2
 
 
+def process_as_in_1_14(queue: Stage, model: ReadModel, action: str) -> int:
+    """Writes the rows that this client of release 1.14.0 wrote for the next message, and settles that. Returns its id."""
+    [delivery] = queue.call("POST", "queues/{name}/poll", {"wait": "20s"})["deliveries"]
+    id, origin = delivery["messageId"], delivery["originMessageId"]
+    rows = [str(origin)] if queue.client == "go" else [f"{origin}@{queue.channel}", str(id)]
+    if mark := delivery["headers"].get("leat-recall"):
+        rows = [f"{rows[0]}#{mark}", rows[0]]
+    notes = [f"id:{id}"] if str(id) in rows else []
+    values = [f"('billing', '{row}')" for row in rows] + [f"('leat:billing', '{note}')" for note in notes]
+    model.sql(f"insert into {{0}}.leat_inbox values {', '.join(values)} on conflict do nothing")
+    route, more = ("nack", {"action": action}) if action == "deadLetter" else (action, {})
+    queue.call("POST", "queues/{name}/" + route, {"receipts": [delivery["receipt"]], **more})
+    return int(id)
+
+
+def rows_of_1_14_prevent_a_repeat(s: Stage) -> None:
+    model, last = ReadModel(s), queue(s, "last")
+    errors = queue(s, "errors", deadLetterTo=last.channel, deadLetterKeep=False)
+    billing = queue(s, "billing", deadLetterTo=errors.channel, deadLetterKeep=False)
+    orders, log = fan_out(s, billing), s.api.call("GET", "/v1/log/identity")["id"]
+    model.sql(f"""create table {{0}}.leat_inbox (consumer text not null, message text not null,
+            at timestamptz not null default clock_timestamp(), primary key (consumer, message));
+        alter table {{0}}.leat_inbox owner to {{0}};
+        insert into {{0}}.leat_inbox select 'leat:billing', unnest(array['adopted', 'log:{log}']), '9999-01-01'""")
+
+    def fail(action: str) -> int:
+        orders.publish("apply")
+        reject(billing)
+        return process_as_in_1_14(errors, model, action)
+
+    fail("deadLetter")
+    recalled = fail("ack")
+    s.api.call("POST", "/v1/republishes", {"source": errors.channel, "target": errors.channel, "ids": [recalled]})
+    process_as_in_1_14(errors, model, "release")
+    assert drain(errors, model) == 0, "a recalled failure"
+    fail("release")
+    assert last.call("POST", "queues/{name}/dead-letters/return", {"all": True})["returned"] == 1
+    assert drain(errors, model) == 0, "a failure that is delivered again, and one that has come back"
+    orders.publish("apply")
+    process_as_in_1_14(billing, model, "release")
+    orders.publish("apply")
+    assert drain(billing, model) == 1, "only the new one of two copies"
+
+
 @pytest.mark.parametrize(
     "scenario",
     [
@@ -111,6 +156,7 @@ def each_point_parks_its_own_copy(s: Stage) -> None:
         each_failure_is_a_message_of_its_own,
         a_retry_loop_keeps_the_key,
         each_point_parks_its_own_copy,
+        rows_of_1_14_prevent_a_repeat,
     ],
 )
 def test_inbox_keys(scenario: Callable[[Stage], None], broker: Broker, name: str, tmp_path: Path) -> None:

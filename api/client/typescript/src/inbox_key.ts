@@ -25,11 +25,7 @@ interface Death {
   to?: unknown
 }
 
-const row = (text: unknown, role: InboxRow['role'] = 'exclusive', decides = true): InboxRow => ({
-  text: String(text),
-  role,
-  decides,
-})
+const row = (text: unknown, role: InboxRow['role'] = 'exclusive'): InboxRow => ({ text: String(text), role, decides: true })
 const isText = (value: unknown) => typeof value === 'string' && value !== ''
 
 /** Returns the value of the header leat-recall, if the message is a recalled copy. */
@@ -45,8 +41,9 @@ export async function rowsOf(message: Message, key?: string): Promise<InboxRow[]
   if (!mark) {
     return rows
   }
-  const kept = rows.filter(({ role }, n) => n === 0 || role !== 'exclusive')
-  return [...kept.map(({ text, role }) => row(text, role, false)), ...kept.map(({ text, role }) => row(`${text}#${mark}`, role))]
+  const [first, ...others] = rows as [InboxRow, ...InboxRow[]]
+  const marked = [first, ...others.filter(({ role }) => role === 'shared')].map(({ text, role }) => row(`${text}#${mark}`, role))
+  return [{ ...first, decides: false }, ...marked] // the unmarked key stops the original, should that come later
 }
 
 /** Resolves to a message's key, its own id if that is a copy's, and the rows that it shares with other messages. */
@@ -63,7 +60,7 @@ async function messageRows(message: Message): Promise<InboxRow[]> {
   }
   const deaths = deathsOf(headers?.['leat-deaths'])
   const lines = describeDeaths(deaths, channel)
-  const shared = [row(inChannel, 'shared', mayHaveComeBack(deaths, channel, publishedTo))]
+  const shared = markOf(message) || mayHaveComeBack(deaths, channel, publishedTo) ? [row(inChannel, 'shared')] : []
   const parked = headers?.['leat-parked'] as { stream?: unknown; point?: unknown } | undefined
   if (parked && isText(parked.stream) && isText(parked.point) && parked.stream !== channel) {
     if (lines.length === 0) {
