@@ -5,7 +5,6 @@ import (
 	"crypto/x509"
 	"fmt"
 	"net/http"
-	"os"
 	"strings"
 	"time"
 
@@ -26,7 +25,7 @@ func (i Issuer) transport() (http.RoundTripper, error) {
 	if i.CAFile == "" {
 		return singleUseTransport{http.DefaultTransport}, nil
 	}
-	pem, err := os.ReadFile(i.CAFile)
+	pem, err := literal.ReadFile(i.CAFile)
 	if err != nil {
 		return nil, fmt.Errorf("read the issuer's CA: %w", err)
 	}
@@ -34,7 +33,7 @@ func (i Issuer) transport() (http.RoundTripper, error) {
 	if err != nil {
 		roots = x509.NewCertPool()
 	}
-	if !roots.AppendCertsFromPEM(literal.Text(pem)) {
+	if !roots.AppendCertsFromPEM(pem) {
 		return nil, fmt.Errorf("read the issuer's CA: %s has no PEM certificate", i.CAFile)
 	}
 	return &http.Transport{
@@ -57,11 +56,11 @@ func (i Issuer) readBearerToken() (string, error) {
 	if i.TokenFile == "" {
 		return "", nil
 	}
-	token, err := os.ReadFile(i.TokenFile)
+	token, err := literal.ReadFile(i.TokenFile)
 	if err != nil {
 		return "", fmt.Errorf("read the token for the issuer: %w", err)
 	}
-	return strings.TrimSpace(string(literal.Text(token))), nil
+	return strings.TrimSpace(string(token)), nil
 }
 
 // keyFetchTransport fetches the discovery document and the keys. It is rate-limited, because each wrong token causes a

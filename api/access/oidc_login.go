@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
 	"slices"
 	"strings"
 
@@ -91,12 +90,12 @@ func (g *Guard) oauthConfig(back string) (*oauth2.Config, error) {
 	}
 	secret := []byte{}
 	if g.oidcVerifier.SecretFile != "" {
-		if secret, err = os.ReadFile(g.oidcVerifier.SecretFile); err != nil {
+		if secret, err = literal.ReadFile(g.oidcVerifier.SecretFile); err != nil {
 			return nil, fmt.Errorf("read the secret for the issuer: %w", err)
 		}
 	}
 	return &oauth2.Config{
-		ClientID: g.oidcVerifier.Client, ClientSecret: strings.TrimSpace(string(literal.Text(secret))),
+		ClientID: g.oidcVerifier.Client, ClientSecret: strings.TrimSpace(string(secret)),
 		Endpoint: told.endpoint, RedirectURL: back, Scopes: told.scopes,
 	}, nil
 }

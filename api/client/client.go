@@ -13,7 +13,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"os"
 	"strconv"
 	"strings"
 	"sync"
@@ -314,11 +313,11 @@ func (c *Client) setIdentityHeaders(header http.Header) error {
 	}
 	token := c.options.Token
 	if token == "" && c.options.TokenFile != "" {
-		text, err := os.ReadFile(c.options.TokenFile)
+		text, err := literal.ReadFile(c.options.TokenFile)
 		if err != nil {
 			return fmt.Errorf("read the token: %w", err)
 		}
-		if token = strings.TrimSpace(string(literal.Text(text))); token == "" {
+		if token = strings.TrimSpace(string(text)); token == "" {
 			return fmt.Errorf("read the token: %s is empty", c.options.TokenFile)
 		}
 	}

@@ -29,7 +29,11 @@ func messagesOf(r *Request, contentType string) ([]commands.Message, error) {
 		return []commands.Message{{Payload: r.Body, ContentType: contentType}}, nil
 	}
 	refusal := invalidFieldError("", "The body must be JSON, because the stream has the content type %s.", contentType)
-	body := bytes.Trim(literal.Text(r.Body), " \t\r\n")
+	body, err := literal.Text(r.Body)
+	if err != nil {
+		return nil, refusal
+	}
+	body = bytes.Trim(body, " \t\r\n")
 	count := 0
 	switch valid := eachElement(body, func([]byte) { count++ }); {
 	case count > maxMessages:

@@ -138,6 +138,13 @@ func (c *call) decodeBodyUpTo(most int64, into any) error {
 	return strict.Decode(data, into)
 }
 
+// DecodeFile reads a file that has the body of a request, in the spellings that its route accepts.
+func DecodeFile(data []byte, into any) error { return strict.DecodeFile(data, into) }
+
+// ExplainJSON describes an error of json.Unmarshal on a file in the words that a request would get. It returns other errors
+// as they are.
+func ExplainJSON(data []byte, err error) error { return strict.Explain(data, err) }
+
 // respond writes a type of package api as JSON. Payloads keep their bytes.
 func (c *call) respond(status int, v any) error {
 	buffer := wire.TakeBuffer()

@@ -14,6 +14,7 @@ import (
 	"unicode/utf8"
 
 	"leat/api"
+	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore/domain"
 	"leat/eventstore/literal"
@@ -202,8 +203,12 @@ func parseNDJSONBody(c *call, data []byte) (*publishBody, error) {
 	if err := rejectRawPayloadParameters(c); err != nil {
 		return nil, err
 	}
+	text, err := strict.Text(data)
+	if err != nil {
+		return nil, err
+	}
 	p := &publishBody{}
-	for line := range bytes.Lines(literal.Text(data)) {
+	for line := range bytes.Lines(text) {
 		line = bytes.TrimSpace(line)
 		if len(line) == 0 {
 			continue

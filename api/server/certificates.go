@@ -88,13 +88,13 @@ func (c *certificateReloader) read() (*tls.Config, error) {
 	if c.files[2] == "" {
 		return config, nil
 	}
-	text, err := os.ReadFile(c.files[2])
+	text, err := literal.ReadFile(c.files[2])
 	if err != nil {
 		return nil, fmt.Errorf("read the authorities of clients: %w", err)
 	}
 	config.ClientCAs = x509.NewCertPool()
 	config.ClientAuth = tls.VerifyClientCertIfGiven
-	if !config.ClientCAs.AppendCertsFromPEM(literal.Text(text)) {
+	if !config.ClientCAs.AppendCertsFromPEM(text) {
 		return nil, fmt.Errorf("read the authorities of clients: %s has no certificate in PEM", c.files[2])
 	}
 	return config, nil

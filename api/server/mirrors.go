@@ -71,8 +71,8 @@ func readPasswordFile(variable string) (string, error) {
 	if path == "" {
 		return "", fmt.Errorf("the environment of the broker has no %s, and no %[1]s_FILE", variable)
 	}
-	text, err := os.ReadFile(path)
-	password := strings.TrimRight(string(literal.Text(text)), "\r\n")
+	text, err := literal.ReadFile(path)
+	password := strings.TrimRight(string(text), "\r\n")
 	if password == "" {
 		return "", fmt.Errorf("read the file in %s_FILE: %w", variable, cmp.Or(err, errors.New("it is empty")))
 	}

@@ -23,7 +23,6 @@ import (
 	"leat/api/internal/chunked"
 	"leat/api/internal/strict"
 	"leat/eventstore/domain"
-	"leat/eventstore/literal"
 	"leat/eventstore/priority"
 	"leat/eventstore/readbudget"
 )
@@ -304,7 +303,9 @@ func (s *session) readFrame(ctx context.Context) (kind string, frame []byte, err
 	if len(data) > api.MaxClientFrame {
 		return "", nil, domain.NewError(domain.PayloadTooLarge, "A frame may have %d bytes.", api.MaxClientFrame)
 	}
-	data = literal.Text(data)
+	if data, err = strict.Text(data); err != nil {
+		return "", nil, err
+	}
 	kind, err = frameTypeOf(data)
 	return kind, data, err
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
 	"maps"
@@ -11,7 +12,6 @@ import (
 	"strings"
 
 	"leat/eventstore"
-	"leat/eventstore/literal"
 	"leat/eventstore/spec"
 )
 
@@ -74,19 +74,19 @@ func needsVHosts(c spec.Configuration) bool {
 	return false
 }
 
+// definitionsOptions accept what encoding/json accepts, but give errors that have the path of their field.
+var definitionsOptions = jsonv2.JoinOptions(json.DefaultOptionsV1(), json.ReportErrorsWithLegacySemantics(false))
+
 // Import converts a RabbitMQ definitions file into additions to the current configuration. Existing channels keep their
 // settings, and existing users keep their roles. If vhost is set, everything except users and permissions is imported
 // into that virtual host. Otherwise an export of a single virtual host is imported into the host that it names.
 func Import(data []byte, vhost string, current spec.Configuration) (spec.Configuration, Report, error) {
 	c := converter{vhostOverride: vhost, current: current, channelNameHolders: Holders{}, seenLinks: map[string]bool{}, objectsByWarning: map[string][]string{}}
-	if err := json.Unmarshal(literal.Text(data), &c.file); err != nil {
-		if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-			err = fmt.Errorf("%s must not be a JSON %s", cmp.Or(strings.TrimPrefix(strings.TrimPrefix(wrong.Field, "Definitions."), "single."), "the file"), wrong.Value)
-		}
-		return c.result, Report{}, fmt.Errorf("read the definitions: %w", err)
+	if err := jsonv2.Unmarshal(data, &c.file, definitionsOptions); err != nil {
+		return c.result, Report{}, err
 	}
 	if c.Queues == nil && c.Exchanges == nil && c.Bindings == nil && c.Policies == nil && c.VHosts == nil && c.Users == nil && c.Permissions == nil {
-		return c.result, Report{}, errors.New("read the definitions: there are no queues, exchanges, bindings, policies, virtual hosts, users or permissions")
+		return c.result, Report{}, errors.New("the file has no queues, exchanges, bindings, policies, virtual hosts, users or permissions")
 	}
 	c.result.Channels = map[string]spec.ChannelSpec{}
 	c.result.VHosts = map[string]spec.VHostSpec{}

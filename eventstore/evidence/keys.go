@@ -6,7 +6,6 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"unicode"
@@ -37,11 +36,11 @@ func NewKey(name string) (string, error) {
 
 // ReadKeys reads a key file, which has a key on each line.
 func ReadKeys(path string) (Keys, error) {
-	text, err := os.ReadFile(path)
+	text, err := literal.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("read the signing key: %w", err)
 	}
-	keys := Keys(strings.Fields(string(literal.Text(text))))
+	keys := Keys(strings.Fields(string(text)))
 	if _, err := keys.signers(); err != nil {
 		return nil, fmt.Errorf("%s %w: leat signing-key create makes one", path, err)
 	}

@@ -13,17 +13,29 @@ import (
 )
 
 // Text returns the content of a text file without its byte order mark, converted to UTF-8 if the mark says UTF-16.
-// Data without a mark is returned as it is, and so is damaged UTF-16.
-func Text(data []byte) []byte {
+// Data without a mark is returned as it is. Damaged UTF-16 is an error.
+func Text(data []byte) ([]byte, error) {
 	// Every request comes through here, and the library copies. No mark begins with a lower byte.
 	if len(data) == 0 || data[0] < 0xEF {
-		return data
+		return data, nil
 	}
 	text, _, err := transform.Bytes(newTextDecoder(), data)
 	if err != nil {
-		return data
+		return nil, err
 	}
-	return text
+	return text, nil
+}
+
+// ReadFile returns the Text of a file.
+func ReadFile(path string) ([]byte, error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	if data, err = Text(data); err != nil {
+		return nil, &os.PathError{Op: "read", Path: path, Err: err}
+	}
+	return data, nil
 }
 
 // TextReader returns r as UTF-8 without a byte order mark, converting from UTF-16 if the mark indicates it. Damaged
@@ -57,10 +69,10 @@ func encodesTo(text, source []byte) bool {
 
 // KeyPair is tls.LoadX509KeyPair for files that may have a byte order mark.
 func KeyPair(certFile, keyFile string) (tls.Certificate, error) {
-	cert, certErr := os.ReadFile(certFile)
-	key, keyErr := os.ReadFile(keyFile)
+	cert, certErr := ReadFile(certFile)
+	key, keyErr := ReadFile(keyFile)
 	if err := cmp.Or(certErr, keyErr); err != nil {
 		return tls.Certificate{}, err
 	}
-	return tls.X509KeyPair(Text(cert), Text(key))
+	return tls.X509KeyPair(cert, key)
 }

@@ -31,16 +31,16 @@ func JSONFault(data []byte) (line int, fault string) {
 	if (found == '}' || found == ']') && bytes.HasSuffix(bytes.TrimSpace(before), []byte(",")) {
 		return line, fmt.Sprintf("remove the comma before the %c in column %d", found, column)
 	}
-	if cause := pastedCause(found, rest, strings.Contains(e.Err.Error(), "in string")); cause != "" {
+	if cause := pastedCause(found, before, rest); cause != "" {
 		return line, fmt.Sprintf("column %d has %s", column, cause)
 	}
 	return line, fmt.Sprintf("%v, in column %d", e.Err, column)
 }
 
 // pastedCause explains an unexpected character that comes with text from a document or a chat. rest begins with it.
-func pastedCause(found rune, rest []byte, inString bool) string {
+func pastedCause(found rune, before, rest []byte) string {
 	switch space := UnusualSpace(string(found)); {
-	case found == '\t' && inString:
+	case found == '\t' && endsInString(before):
 		return `a tab inside a string; write it as \t`
 	case space != "":
 		return space + "; use an ordinary space"
@@ -51,6 +51,12 @@ func pastedCause(found rune, rest []byte, inString bool) string {
 	default:
 		return ""
 	}
+}
+
+// endsInString reports whether the valid beginning of a JSON text leaves a string open.
+func endsInString(text []byte) bool {
+	unescaped := strings.NewReplacer(`\\`, "", `\"`, "").Replace(string(text))
+	return strings.Count(unescaped, `"`)%2 == 1
 }
 
 // UnusualSpace names the first character in text that looks like an ordinary space or like nothing, such as "a no-break

@@ -3,6 +3,8 @@ package literal_test
 import (
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -80,7 +82,9 @@ func TestText(t *testing.T) {
 		"\xff\xd8\xff": "\xff\xd8\xff", "\ufeff\ufffd\xe9": "\ufffd\xe9", "\xff\xfe\xfd\xff": "\ufffd",
 		"\xfe\xff" + strings.Repeat("\xff\xfd\xd8\x3d\xdd\x11", 2000): strings.Repeat("\ufffd🔑", 2000),
 	} {
-		require.Equal(t, want, string(literal.Text([]byte(file))))
+		text, err := literal.Text([]byte(file))
+		require.NoError(t, err)
+		require.Equal(t, want, string(text))
 		streamed, err := io.ReadAll(literal.TextReader(strings.NewReader(file)))
 		require.NoError(t, err)
 		require.Equal(t, want, string(streamed))
@@ -95,7 +99,10 @@ func TestDamagedTextIsNotRepaired(t *testing.T) {
 		"a high surrogate in the text": "\xfe\xff\x00a\xd8\x3d\x00b",
 		"a low surrogate and U+FFFD":   "\xff\xfea\x00\x11\xdd\xfd\xff",
 	} {
-		require.Equal(t, file, string(literal.Text([]byte(file))), name)
+		path := filepath.Join(t.TempDir(), "damaged")
+		require.NoError(t, os.WriteFile(path, []byte(file), 0o600))
+		_, err := literal.ReadFile(path)
+		require.EqualError(t, err, "read "+path+": the UTF-16 text has half a character", name)
 		before, err := io.ReadAll(literal.TextReader(strings.NewReader(file)))
 		require.EqualError(t, err, "the UTF-16 text has half a character", name)
 		require.Equal(t, "a", string(before), name)
@@ -143,6 +150,8 @@ func TestJSONFault(t *testing.T) {
 		"[1,\u00a02]":               "1 column 4 has a no-break space; use an ordinary space",
 		"[1,\u20032]":               "1 column 4 has the Unicode space U+2003; use an ordinary space",
 		"\t\"a\tb\"":                `1 column 4 has a tab inside a string; write it as \t`,
+		"[\"\\\\\", \"\\\"\t\"]":    `1 column 11 has a tab inside a string; write it as \t`,
+		"[\"\\\"\", tr\tue]":        `1 invalid character '\t' in literal true (expecting 'u'), in column 10`,
 		"{}\n```":                   "2 column 1 has a Markdown fence; remove the lines with ```",
 		`{“a”:1}`:                   `1 column 2 has a typographic quote; use "`,
 		`"\\u\n\users"`:             "1 invalid escape sequence `\\users` in string, in column 7",

@@ -3,7 +3,6 @@ package pgsession
 import (
 	"cmp"
 	"errors"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -30,8 +29,8 @@ var (
 func normalize(url string) (string, error) {
 	url = strings.TrimSpace(url)
 	if path, inFile := strings.CutPrefix(url, "file:"); inFile {
-		text, err := os.ReadFile(path)
-		if url = strings.TrimSpace(string(literal.Text(text))); err != nil || url == "" {
+		text, err := literal.ReadFile(path)
+		if url = strings.TrimSpace(string(text)); err != nil || url == "" {
 			return "", cmp.Or(err, errors.New(path+" is empty")) // an empty string would mean the default server
 		}
 	}

@@ -60,23 +60,33 @@ func DecodeMessage(data []byte, v any) error {
 	return err
 }
 
+// DecodeFile reads a file that has the body of a request, in order to send it. It leaves the limits to the broker, and its
+// errors are those of Explain.
+func DecodeFile(data []byte, v any) error {
+	if err := json.Unmarshal(data, v, messageOptions, Any); err != nil {
+		return Explain(data, err)
+	}
+	return nil
+}
+
 // decode unmarshals a JSON object into v. On failure, it also returns the location of the error as a JSON pointer.
 func decode(data []byte, v any, with json.Options) (at jsontext.Pointer, err error) {
-	data = literal.Text(data)
+	if data, err = Text(data); err != nil {
+		return "", err
+	}
 	if !utf8.Valid(data) {
 		return "", domain.NewError(domain.InvalidRequest, "This is not UTF-8.")
 	}
-	err = json.Unmarshal(data, v, with)
-	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
-		return syntax.JSONPointer, malformedJSONError(data, syntax)
+	return refusalOf(data, json.Unmarshal(data, v, with))
+}
+
+// Text is literal.Text with an error of the API.
+func Text(data []byte) ([]byte, error) {
+	text, err := literal.Text(data)
+	if err != nil {
+		return nil, domain.NewError(domain.InvalidRequest, "This is not valid Unicode: %v.", err)
 	}
-	if kind := jsontext.Value(data).Kind(); kind != jsontext.KindBeginObject {
-		return "", domain.NewError(domain.InvalidField, "A JSON object is needed, not %s.", describeJSONKind(kind))
-	}
-	if fault, ok := errors.AsType[*json.SemanticError](err); ok {
-		return fault.JSONPointer, typeMismatchError(data, fault)
-	}
-	return "", err
+	return text, nil
 }
 
 // rawMessageOptions turn off the caller's unmarshal hooks, or unmarshalRawMessage would call itself forever.

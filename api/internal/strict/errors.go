@@ -7,6 +7,7 @@ import (
 	"encoding/json/v2"
 	"errors"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -16,6 +17,38 @@ import (
 	"leat/eventstore/domain"
 	"leat/eventstore/literal"
 )
+
+// Explain describes an error of json.Unmarshal for a file that is no request, by its line or by the whole path of its
+// field, and without Go's types. It returns other errors as they are.
+func Explain(data []byte, err error) error {
+	at, refusal := refusalOf(data, err)
+	if _, syntax := literal.JSONFault(data); syntax != "" { // the decoder may have stopped earlier, at a field
+		refusal = NotJSON(data)
+	}
+	fault, ok := errors.AsType[*domain.Error](refusal)
+	switch {
+	case !ok || errors.Is(refusal, err):
+		return err
+	case fault.Field == "" && fault.Index < 0:
+		return errors.New(strings.ToLower(fault.Message[:1]) + strings.TrimSuffix(fault.Message[1:], "."))
+	default:
+		return errors.New(strings.Join(slices.Collect(at.Tokens()), ".") + " " + fault.Message)
+	}
+}
+
+// refusalOf turns the result of unmarshaling data into an error of the API, and returns its location as a JSON pointer.
+func refusalOf(data []byte, err error) (jsontext.Pointer, error) {
+	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
+		return syntax.JSONPointer, malformedJSONError(data, syntax)
+	}
+	if kind := jsontext.Value(data).Kind(); kind != jsontext.KindBeginObject {
+		return "", domain.NewError(domain.InvalidField, "A JSON object is needed, not %s.", describeJSONKind(kind))
+	}
+	if fault, ok := errors.AsType[*json.SemanticError](err); ok {
+		return fault.JSONPointer, typeMismatchError(data, fault)
+	}
+	return "", err
+}
 
 // validationError builds a validation error, deriving its field path and list index from the JSON pointer.
 func validationError(code domain.Code, at jsontext.Pointer, message string) *domain.Error {

@@ -120,7 +120,9 @@ func FuzzDecode(f *testing.F) {
 			}
 			return
 		}
-		if err := json.Unmarshal(literal.Text(data), &want); err != nil {
+		text, err := literal.Text(data)
+		require.NoError(t, err)
+		if err := json.Unmarshal(text, &want); err != nil {
 			if got.At != nil {
 				return // only the strict decoder accepts short time formats
 			}

@@ -13,7 +13,6 @@ import (
 	yaml "go.yaml.in/yaml/v4"
 
 	"leat/eventstore/domain"
-	"leat/eventstore/literal"
 )
 
 // Limits of a YAML file. Aliases let a short file expand enormously.
@@ -49,7 +48,9 @@ func YAMLCost(data []byte) int64 {
 // DecodeYAML reads a YAML file, which may be JSON, into a struct. The error has all faults, each with
 // its line. If the file is very large, it has only the first ones.
 func DecodeYAML[T any](data []byte) (v T, err error) {
-	data = literal.Text(data)
+	if data, err = Text(data); err != nil {
+		return v, err
+	}
 	defer func() { normalizeEnums(reflect.ValueOf(&v), "") }()
 	if Valid(data) && countCommas(data) <= 2*maxStructuralChars { // try the JSON parser first: YAML does not support all JSON escapes
 		if _, err = decode(data, &v, fileOptions); err == nil || countStructuralChars(data) > maxStructuralChars {

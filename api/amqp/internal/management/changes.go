@@ -190,13 +190,16 @@ func deleteOrNotFound[T any](from map[string]T, name string) error {
 // queue or a binding would be missing.
 func (c *call) importDefinitions() (any, error) {
 	body, err := c.readUpload()
+	if err == nil {
+		body, err = strict.Text(body)
+	}
 	if err != nil {
 		return nil, err
 	}
 	var report rabbitmq.Report
 	err = c.editConfiguration(func(current spec.Configuration) (to spec.Configuration, err error) {
 		if to, report, err = rabbitmq.Import(body, c.vhost, current); err != nil {
-			return to, invalidRequestError("Cannot %v.", err)
+			return to, invalidRequestError("Cannot read the definitions: %v.", strict.Explain(body, err))
 		}
 		if len(report.LeftOut) > 0 {
 			return to, invalidRequestError("Nothing was imported, because Leat cannot convert %s. Replace or remove them; leat config import gives the reasons.",

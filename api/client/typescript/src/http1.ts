@@ -25,7 +25,6 @@ const runtime = globalThis as unknown as Runtime
 const isAffected = runtime.process?.versions?.undici?.startsWith('8.') ?? false
 
 const currentDispatcher = Symbol.for('undici.globalDispatcher.2')
-const legacyDispatcher = Symbol.for('undici.globalDispatcher.1')
 
 /** Returns the program's global dispatcher, such as its proxy agent, limited to HTTP/1. It returns nothing if the default will do. */
 export function http1Dispatcher(url: string): object | undefined {
@@ -38,11 +37,7 @@ export function http1Dispatcher(url: string): object | undefined {
 }
 
 function withoutHttp2(next: Dispatch): Dispatch {
-  return (options, handler) => {
-    // The program may have replaced fetch with that of an earlier undici, whose handlers need the other dispatcher.
-    const legacy = 'onRequestStart' in handler ? undefined : runtime[legacyDispatcher]
-    return legacy ? legacy.dispatch(options, handler) : next({ ...options, allowH2: false }, handler)
-  }
+  return (options, handler) => next({ ...options, allowH2: false }, handler)
 }
 
 /** Returns options with which fetch uses HTTP/1, unless they have a dispatcher of their own. */

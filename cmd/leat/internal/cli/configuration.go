@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"unicode"
@@ -312,7 +311,7 @@ func configImportCommand(c *cli) *cobra.Command {
 		}
 		made, report, err := convert(data, *vhost)
 		if err != nil {
-			return explainJSONError(data, err)
+			return httpapi.ExplainJSON(data, err)
 		}
 		for _, note := range report.Notes {
 			fmt.Fprintln(cmd.ErrOrStderr(), note)
@@ -346,6 +345,5 @@ func readInput(cmd *cobra.Command, name string) ([]byte, error) {
 	if name == "-" {
 		return io.ReadAll(literal.TextReader(cmd.InOrStdin()))
 	}
-	data, err := os.ReadFile(name)
-	return literal.Text(data), err
+	return literal.ReadFile(name)
 }

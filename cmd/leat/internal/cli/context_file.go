@@ -53,11 +53,11 @@ func readContexts(path string) (contextFile, error) {
 	if missing != nil {
 		return f, nil //nolint:nilerr // see above
 	}
-	data, err := os.ReadFile(path)
+	data, err := literal.ReadFile(path)
 	if err != nil {
 		return f, fmt.Errorf("read the contexts: %w", err)
 	}
-	if data = literal.Text(data); strings.TrimSpace(string(data)) == "" {
+	if strings.TrimSpace(string(data)) == "" {
 		return f, nil
 	}
 	if othersHaveAccess(info) {

@@ -41,14 +41,14 @@ func tlsConfig(saved *savedContext) (*tls.Config, error) {
 	}
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if authorities != "" {
-		text, err := os.ReadFile(authorities)
+		text, err := literal.ReadFile(authorities)
 		if err != nil {
 			return nil, fmt.Errorf("read %s: %w", ofAuthorities, err)
 		}
 		if config.RootCAs, err = x509.SystemCertPool(); err != nil {
 			config.RootCAs = x509.NewCertPool()
 		}
-		if !config.RootCAs.AppendCertsFromPEM(literal.Text(text)) {
+		if !config.RootCAs.AppendCertsFromPEM(text) {
 			return nil, fmt.Errorf("read %s: %s has no certificate in PEM", ofAuthorities, authorities)
 		}
 	}

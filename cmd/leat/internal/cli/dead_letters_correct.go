@@ -10,7 +10,6 @@ import (
 
 	"leat/api"
 	"leat/eventstore/domain"
-	"leat/eventstore/literal"
 )
 
 func deadLettersCorrectCommand(c *cli) *cobra.Command {
@@ -62,7 +61,7 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		switch text := literal.Text(req.PayloadBase64); {
+		switch text := payloadText(req.PayloadBase64); {
 		case req.PayloadBase64 != nil && req.ContentType != "":
 			f.warnOfInvalidJSON(c, req.PayloadBase64)
 		case brokerChoosesType && looksLikeJSON(text):
@@ -107,7 +106,7 @@ func correctedPayload(c *call, f *publishFlags) ([]byte, error) {
 	if len(payload) == 0 { // empty input probably means that an earlier command in the shell pipeline failed
 		return nil, usageErrorf(c.cmd, "the file or standard input is empty; for an empty payload, give '' as the argument")
 	}
-	if text := literal.Text(payload); json.Valid(text) {
+	if text := payloadText(payload); json.Valid(text) {
 		return text, nil // the JSON without any byte order mark
 	}
 	return payload, nil

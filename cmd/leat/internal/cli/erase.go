@@ -3,12 +3,10 @@ package cli
 import (
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"leat/api"
 	"leat/eventstore/archive"
@@ -221,14 +219,11 @@ func (c *call) eraseInLog(request api.EraseRequest) (api.Erasure, error) {
 	}
 	progress, done := showCounter(step)
 	defer done()
-	printed := time.Now()
+	lines := progressLines{to: c.cmd.ErrOrStderr(), printed: time.Now()}
 	erasure, err := c.broker.Erase(c.ctx(), request, func(e api.Erasure) {
 		progress(int(e.Messages - last.Messages))
 		last = e
-		if !term.IsTerminal(int(os.Stderr.Fd())) && time.Since(printed) > 5*time.Second {
-			fmt.Fprintf(c.cmd.ErrOrStderr(), "%s: %d messages, at position %d of %d\n", step, e.Messages, min(e.Next, e.End), e.End)
-			printed = time.Now()
-		}
+		lines.printf("%s: %d messages, at position %d of %d", step, e.Messages, min(e.Next, e.End), e.End)
 	})
 	if !request.DryRun {
 		err = withInterruptionNote(err, pluralize(last.Messages, "message")+" erased", batchInFlight, "run the command again for the others")

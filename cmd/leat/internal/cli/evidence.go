@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
+	httpapi "leat/api/http"
 	"leat/eventstore/archive"
 	"leat/eventstore/domain"
 	"leat/eventstore/evidence"
@@ -83,7 +84,7 @@ func verificationFailure(err error) error {
 
 // proofParseError describes a proof's parse error without mentioning Go types.
 func proofParseError(text []byte, err error) error {
-	if fault := explainJSONError(text, err); !errors.Is(fault, err) {
+	if fault := httpapi.ExplainJSON(text, err); !errors.Is(fault, err) {
 		err = fmt.Errorf("this is not a proof of leat trace --proof: %w", fault)
 	}
 	return verificationFailure(err)

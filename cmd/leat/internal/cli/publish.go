@@ -208,13 +208,21 @@ func (f *publishFlags) publish(c *call, in io.Reader) error {
 // jsonLookalikePattern matches text that is probably meant as a JSON object or array, but not a log line such as "[INFO] started".
 var jsonLookalikePattern = regexp.MustCompile(`(?s)^\s*'?(\{|\[.*\]'?\s*$)`)
 
+// payloadText returns a payload as literal.Text does. One that only begins like UTF-16 is binary, and stays as it is.
+func payloadText(payload []byte) []byte {
+	if text, err := literal.Text(payload); err == nil {
+		return text
+	}
+	return payload
+}
+
 func looksLikeJSON(text []byte) bool {
 	return utf8.Valid(text) && jsonLookalikePattern.Match(text) && !isJSONLines(text)
 }
 
 // warnOfInvalidJSON warns if a payload is meant as JSON, but is not. Usually the shell has removed its quotes.
 func (f *publishFlags) warnOfInvalidJSON(c *call, payload []byte) {
-	text := literal.Text(payload)
+	text := payloadText(payload)
 	if json.Valid(text) {
 		return
 	}
@@ -263,7 +271,7 @@ func (f *publishFlags) message(payload []byte) (api.Message, error) {
 		return api.Message{}, err
 	}
 	contentType := f.contentType
-	if text := literal.Text(payload); (contentType == "" || api.IsJSON(contentType)) && json.Valid(text) {
+	if text := payloadText(payload); (contentType == "" || api.IsJSON(contentType)) && json.Valid(text) {
 		payload = text // the JSON without any byte order mark
 	}
 	if contentType == "" {

@@ -175,7 +175,7 @@ func (f *publishFlags) newLineEncoder() (lineEncoder, error) {
 // isJSONLines reports whether a payload has several lines, each of which is a JSON object or array.
 func isJSONLines(payload []byte) bool {
 	n := 0
-	for line := range bytes.Lines(bytes.TrimSpace(literal.Text(payload))) {
+	for line := range bytes.Lines(bytes.TrimSpace(payloadText(payload))) {
 		n++
 		if !wire.Valid(line) || line[0] != '{' && line[0] != '[' {
 			return false

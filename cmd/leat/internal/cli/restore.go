@@ -8,10 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"leat/api/server"
 	"leat/eventstore/archive"
@@ -153,37 +151,13 @@ func readPseudonymKey(file string) ([]byte, error) {
 	if file == "" {
 		return nil, nil
 	}
-	text, err := os.ReadFile(file)
+	text, err := literal.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
-	key, err := hex.DecodeString(strings.TrimPrefix(strings.TrimSpace(string(literal.Text(text))), `\x`))
+	key, err := hex.DecodeString(strings.TrimPrefix(strings.TrimSpace(string(text)), `\x`))
 	if err != nil || len(key) != 32 {
 		return nil, errors.New("must name a file with 64 hexadecimal digits")
 	}
 	return key, nil
-}
-
-// stepProgress shows a bar for each step on a terminal. Elsewhere it prints a line when a step
-// begins, and every five seconds.
-func stepProgress(cmd *cobra.Command) (progress func(step string, done, total int64), done func()) {
-	var (
-		current string
-		printed time.Time
-		show    func(done, total int64)
-		hide    = func() {}
-	)
-	return func(step string, done, total int64) {
-		if step != current {
-			hide()
-			show, hide = showProgressBar(step)
-			current = step
-			printed = time.Time{}
-		}
-		show(done, total)
-		if !term.IsTerminal(int(os.Stderr.Fd())) && time.Since(printed) > 5*time.Second {
-			fmt.Fprintf(cmd.ErrOrStderr(), "%s: %d%%\n", step, 100*done/max(total, 1))
-			printed = time.Now()
-		}
-	}, func() { hide() }
 }

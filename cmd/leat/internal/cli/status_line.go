@@ -36,7 +36,7 @@ var terminalStatus = &statusLine{to: os.Stderr}
 // slow request, or each step of the work that this process does itself.
 func showStatusLine(cmd *cobra.Command) (done func()) {
 	follows, _ := cmd.Flags().GetBool("follow") // false if the command has no such flag
-	if follows || !term.IsTerminal(int(os.Stderr.Fd())) {
+	if follows || !isTerminal(os.Stderr) {
 		return func() {}
 	}
 	began := time.Now()

@@ -1,32 +1,16 @@
 package cli
 
 import (
-	"encoding/json/jsontext"
 	"encoding/json/v2"
-	"errors"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/eventstore/literal"
+	httpapi "leat/api/http"
 	"leat/eventstore/wire"
 )
-
-// routeTimes reads times in all the spellings that the HTTP API accepts. As there, a time without an offset is in UTC.
-var routeTimes = json.WithUnmarshalers(json.UnmarshalFromFunc(func(from *jsontext.Decoder, into *time.Time) error {
-	if from.PeekKind() != jsontext.KindString {
-		return errors.ErrUnsupported
-	}
-	token, err := from.ReadToken()
-	if err != nil {
-		return err
-	}
-	*into, err = literal.Time(token.String(), time.UTC)
-	return err
-}))
 
 func transactCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
@@ -42,8 +26,8 @@ func transactCommand(c *cli) *cobra.Command {
 			return err
 		}
 		var transaction api.Transaction
-		if err := json.Unmarshal(data, &transaction, wire.Any, json.RejectUnknownMembers(true), routeTimes); err != nil {
-			return usageErrorf(cmd, "the input is not a transaction: %v", explainJSONError(data, err))
+		if err := httpapi.DecodeFile(data, &transaction); err != nil {
+			return usageErrorf(cmd, "the input is not a transaction: %v", err)
 		}
 		if err := checkNullVersions(cmd, data); err != nil {
 			return err

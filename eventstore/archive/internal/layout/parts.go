@@ -75,7 +75,11 @@ func (m *Manifest) Refresh(dir storage.Store) (Manifest, error) {
 
 func (m *Manifest) parse(dir storage.Store, text []byte) (Manifest, error) {
 	stored := storedManifest{Manifest: Manifest{Format: manifestFormat, Files: []File{}}}
-	if err := json.Unmarshal(literal.Text(text), &stored); err != nil {
+	text, err := literal.Text(text)
+	if err == nil {
+		err = json.Unmarshal(text, &stored)
+	}
+	if err != nil {
 		return Manifest{}, fmt.Errorf("read %s: %w", dir.Path(ManifestName), err)
 	}
 	next := stored.Manifest
