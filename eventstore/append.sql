@@ -5,7 +5,8 @@
 create function leat_core.fence() returns text
 language sql as $$
     select case when coalesce(current_setting('leat.fenced', true), '') = '' then
-        case when current_setting('application_name') in ('leat', 'leat/3', 'leat/4', 'leat/5', 'leat/6', 'leat/7', 'leat/8', 'leat/9', 'leat/10', 'leat/11', 'leat/12', 'leat/13', 'leat/14', 'leat/15', 'leat/16', 'leat/17') then leat_core.refuse_outdated_broker() else '' end ||
+        case when nullif(current_setting('application_name'), 'leat/$SESSION_NUMBER') || '/' like 'leat/%'
+            then leat_core.refuse_outdated_broker() else '' end ||
         set_config('leat.fenced', 'on' || pg_advisory_xact_lock_shared(
             leat_core.lock_class('fence'),
             mod(coalesce(pg_sequence_last_value('leat.position_seq'), 0), 2147483648)::integer)::text, true)
@@ -75,13 +76,14 @@ $$;
 comment on function leat.settled_position is 'Returns the position up to which no event can still appear. Read the events in a later transaction.';
 
 -- Raises an error if the current statement comes from an outdated broker. Brokers of schema formats 1 and 2 never
--- notice an upgrade, and later ones take up to a second (migrations.Watch). leat_core.fence detects them by their
--- application_name or, if the URL overrides that, leat_core.append by their catalog events. Their statements differ
--- from an application's by a leading comment that names a Go package.
+-- notice an upgrade, and later ones take up to a second (migrations.Watch). Their sessions are named leat, or leat/N with a lower number
+-- than today's. leat_core.fence calls this only for names that begin so, because a regular expression would slow down every
+-- write. A broker's statements differ from an application's by a leading comment that names a Go package.
 create function leat_core.refuse_outdated_broker() returns text
 language plpgsql set search_path = '' as $$
 begin
-    if current_query() ~ '^-- (commands|eventstore|projections|replication|async)\.' then
+    if ('0' || substring(current_setting('application_name'), '^leat(?:/|$)([0-9]{0,9})$'))::integer < $SESSION_NUMBER
+        and current_query() ~ '^-- (commands|eventstore|projections|replication|async)\.' then
         raise exception 'A newer leat has upgraded this database. This broker may no longer write to it: replace it.'
             using errcode = 'read_only_sql_transaction';
     end if;

@@ -4,6 +4,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"os"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -15,6 +16,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
+	"leat/eventstore/pgsession"
 	"leat/migrations/dbtest"
 	"leat/projections"
 )
@@ -114,5 +116,36 @@ func TestSettledPosition(t *testing.T) {
 	require.Len(t, reader.seen, len(committed))
 	for _, position := range committed {
 		require.Equal(t, 1, reader.seen[position], "position %d", position)
+	}
+}
+
+func TestFenceRefusesOnlyEarlierBrokers(t *testing.T) {
+	t.Parallel()
+	ctx, pool := t.Context(), dbtest.Borrow(t)
+	numbered := func(n int) string { return "leat/" + strconv.Itoa(pgsession.SessionNumber+n) }
+	write := func(name, statement string) error {
+		return pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
+			_, err := tx.Exec(ctx, "select set_config('application_name', $1, true)", name)
+			require.NoError(t, err)
+			_, err = tx.Exec(ctx, statement+"\nselect leat_core.fence()")
+			return err
+		})
+	}
+	for name, earlier := range map[string]bool{
+		"leat": true, "leat/3": true, "leat/9": true, numbered(-1): true,
+		numbered(0): false, numbered(1): false, "leat/100": false, "leat/99999999999": false,
+		"leat/eu": false, "leat/3a": false, "leat3": false, "leat-3": false, "shop": false,
+	} {
+		require.NoError(t, write(name, "-- an application"), name)
+		config, err := pgsession.Parse("postgres://localhost/db?application_name=" + name)
+		require.NoError(t, err)
+		chosen := config.Pool.ConnConfig.RuntimeParams["application_name"]
+		if err := write(name, "-- commands.publish"); earlier {
+			require.ErrorContains(t, err, "A newer leat", name)
+			require.Equal(t, numbered(0), chosen, "today's broker must not lock itself out")
+		} else {
+			require.NoError(t, err, name)
+			require.Equal(t, name, chosen)
+		}
 	}
 }

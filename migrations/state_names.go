@@ -1,6 +1,11 @@
 package migrations
 
-import "strings"
+import (
+	"strconv"
+	"strings"
+
+	"leat/eventstore/pgsession"
+)
 
 // stateNameReplacer replaces the names of states in SQL functions by their stored numbers. The planner has to see literals, or it
 // cannot use the partial indexes on these columns. A misspelt name is a syntax error.
@@ -16,4 +21,7 @@ var stateNameReplacer = strings.NewReplacer(
 	"$LANE_WAITING", "1", // the FIFO key's first message is not due yet
 	"$LANE_IN_FLIGHT", "2",
 	"$LANE_GONE", "3", // the FIFO key has no messages, and the sweeper will delete its row
+
+	// No state, but a literal too: the number in the name of this release's sessions.
+	"$SESSION_NUMBER", strconv.Itoa(pgsession.SessionNumber),
 )

@@ -7,7 +7,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"slices"
+	"regexp"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,11 +19,23 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// defaultApplicationName is the application_name of this release's sessions. It differs from legacyApplicationNames, so that
-// leat_core.fence can refuse writes from outdated brokers.
-const defaultApplicationName = "leat/18"
+// SessionNumber is in the application_name of this release's sessions. Each release raises it, so that leat_core.fence can
+// refuse writes from outdated brokers.
+const SessionNumber = 18
 
-var legacyApplicationNames = []string{"leat", "leat/3", "leat/4", "leat/5", "leat/6", "leat/7", "leat/8", "leat/9", "leat/10", "leat/11", "leat/12", "leat/13", "leat/14", "leat/15", "leat/16", "leat/17"}
+var defaultApplicationName = "leat/" + strconv.Itoa(SessionNumber)
+
+var numberedNamePattern = regexp.MustCompile(`^leat(?:/|$)([0-9]{0,9})$`)
+
+// isOutdatedName reports whether leat_core.refuse_outdated_broker takes an application_name for that of an earlier release.
+func isOutdatedName(name string) bool {
+	match := numberedNamePattern.FindStringSubmatch(name)
+	if match == nil {
+		return false
+	}
+	number, _ := strconv.Atoi(match[1]) // 0 without one
+	return number < SessionNumber
+}
 
 // Config describes connections to one database. Change it only before the first connection.
 type Config struct {
@@ -90,7 +103,7 @@ func ParseStandby(url string) (*Config, error) {
 	if err := c.applyLibpqParameters(conn); err != nil {
 		return nil, fmt.Errorf("parse database URL: %w", err)
 	}
-	if name := conn.RuntimeParams["application_name"]; name == "" || slices.Contains(legacyApplicationNames, name) {
+	if name := conn.RuntimeParams["application_name"]; name == "" || isOutdatedName(name) {
 		conn.RuntimeParams["application_name"] = defaultApplicationName
 	}
 	conn.AfterConnect = c.enforceSettingsHook(sessionAutoDetect)

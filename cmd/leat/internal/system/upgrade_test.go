@@ -153,7 +153,7 @@ func requireRefusedAtOnce(t *testing.T, url, application string) {
 	require.NoError(t, err)
 	defer func() { _ = conn.Close(t.Context()) }()
 	_, err = conn.Exec(t.Context(), "-- commands.publish\nselect leat.publish('jobs', '1'::bytea)")
-	require.ErrorContains(t, err, "A newer leat", "refuse sessions named %q in leat_core.fence, and choose a new name in pgsession", application)
+	require.ErrorContains(t, err, "A newer leat", "raise pgsession.SessionNumber, so that leat_core.fence refuses sessions named %q", application)
 }
 
 // requireFenced asserts that a broker which outlived an upgrade writes nothing, and cannot restart.
