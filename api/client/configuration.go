@@ -4,7 +4,6 @@ import (
 	"context"
 	"net/http"
 	"net/url"
-	"strconv"
 	"time"
 
 	"leat/api"
@@ -58,9 +57,12 @@ func (c *Client) ApplyConfiguration(ctx context.Context, file []byte, options Co
 }
 
 func (c *Client) postConfigAction(ctx context.Context, what string, file []byte, options ConfigurationOptions) (api.Plan, error) {
-	r := request{
-		method: http.MethodPost, path: []string{"v1", "config", what},
-		query: url.Values{"prune": {strconv.FormatBool(options.Prune)}, "force": {strconv.FormatBool(options.Force)}},
+	r := request{method: http.MethodPost, path: []string{"v1", "config", what}, query: url.Values{}}
+	if options.Prune {
+		r.query.Set("prune", "true")
+	}
+	if options.Force {
+		r.query.Set("force", "true")
 	}
 	if file != nil {
 		r.rawBody = file

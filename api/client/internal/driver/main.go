@@ -62,7 +62,7 @@ func run() (err error) {
 	jobs := map[string]func(context.Context) error{
 		"consume": j.consume, "subscribe": j.subscribe, "publish": j.publish, "request": j.sendRequests, "ledger": j.runLedgerScenario,
 		"keys": j.runKeyCalls, "project": j.runProjector, "replace": j.replaceMessages, "triage": j.triageDeadLetters, "transactions": j.runTxScenarios,
-		"calls": j.makeCalls, "wait": j.waitForEach,
+		"calls": j.makeCalls, "wait": j.waitForEach, "methods": j.callEachMethod,
 	}
 	return jobs[j.Do](ctx)
 }

@@ -27,7 +27,7 @@ from leat._subscription import Subscription
 from leat._time_limit import TimeLimit
 from leat._tracing import with_trace
 from leat._tx import TxOptions, cancel_statement, execute_async, publish_statement
-from leat._values import Duration, Key, duration, moment, seconds
+from leat._values import Duration, Key, duration, moment, seconds, used
 from leat._versions import EventStore, retry_until_known
 from leat._warnings import log_warnings
 from leat.types import Channel, Flow, PolicyPatch, Published, TransactionResult
@@ -237,7 +237,7 @@ class AsyncClient(EventStore, DeadLetters):
             "dedupId": uuid.uuid4().hex if dedup_id is None else dedup_id,
             "causedBy": causes,
         }
-        return {field: value for field, value in message.items() if value} | encode(payload, content_type, headers)
+        return used(message) | encode(payload, content_type, headers)
 
     async def publish_tx(self, tx: Any, channel: str, payload: Any, **options: Unpack[TxOptions]) -> int:
         """Stores a message in the caller's database transaction, and returns its id. It commits or rolls back with it.

@@ -15,7 +15,7 @@ from leat._message import Message, read
 from leat._payload import PayloadError
 from leat._reader import Item, Reader, Work
 from leat._transport import Transport
-from leat._values import duration, seconds
+from leat._values import duration, seconds, used
 from leat.types import ConsumingFrame, DeliveriesFrame
 
 if TYPE_CHECKING:
@@ -292,7 +292,7 @@ class Consumer(Reader):
     async def _tell_working(self, started: list[str]) -> None:
         """Reports the messages in handlers, so that a crash counts an attempt only for them."""
         if self.socket:
-            frame, self.finished = {"type": "working", "started": started, "finished": self.finished}, []
+            frame, self.finished = used({"type": "working", "started": started, "finished": self.finished}), []
             with suppress(Error):  # the listener notices a broken connection
                 await self.socket.send(frame)
 
@@ -469,7 +469,7 @@ def settlement(raised: BaseException) -> Mapping[str, Any]:
         "delay": duration("delay", error.delay),
         "stack": "" if error is raised and error.__cause__ is None and error.__context__ is None else stack(raised),
     }
-    return {field: value for field, value in frame.items() if value}
+    return used(frame)
 
 
 def failure(text: str, error_class: str) -> Mapping[str, Any]:

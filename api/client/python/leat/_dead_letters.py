@@ -10,7 +10,7 @@ from leat._causes import id_of
 from leat._history import key_of
 from leat._message import Message, read
 from leat._transport import Transport
-from leat._values import Duration, Key, duration, moment
+from leat._values import Duration, Key, duration, moment, used
 from leat._warnings import log_warnings
 from leat.types import PurgeDeadLettersResult, RecoverResult
 
@@ -87,8 +87,9 @@ class DeadLetters(Transport):
         :param ttl: replaces their original one.
         :param overtake: lets messages pass earlier dead letters of their FIFO key, which may then follow them.
         """
-        options = {"to": to, "ttl": duration("ttl", ttl or 0), "overtake": overtake or None}
-        body = selection(messages, all, filter) | options
+        body = selection(messages, all, filter) | used({"ttl": duration("ttl", ttl or None), "overtake": overtake})
+        if to is not None:  # an empty name is refused, and must not come to mean the queue itself
+            body["to"] = to
         result: RecoverResult = await self.call("POST", "/v1/queues/{name}/dead-letters/recover", body, name=queue)
         log_warnings(queue, [result])
         return result

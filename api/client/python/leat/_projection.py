@@ -20,6 +20,7 @@ from leat._reader import GRACE, Work, log
 from leat._subscription import Subscription
 from leat._transaction import PartialCommit, WrongHandler, state_of
 from leat._transport import is_transient
+from leat._values import used
 from leat._versions import EventStore
 from leat.types import Alignment
 
@@ -180,7 +181,7 @@ class Projection(Subscription):
         }
         path, names = "/v1/streams/{name}/points/{point}/align", {"name": self.parameters["name"], "point": self.point}
         try:
-            result: Alignment = await self.client._send("POST", path, names, dumps(body).encode(), ALIGN_TIMEOUT)
+            result: Alignment = await self.client._send("POST", path, names, dumps(used(body)).encode(), ALIGN_TIMEOUT)
         except Exception as error:
             if not (isinstance(error, Error) and error.code in ("point_not_found", "channel_not_found")):
                 raise_outage(error)

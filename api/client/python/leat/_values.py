@@ -6,6 +6,7 @@ import dataclasses
 import json
 import math
 import re
+from collections.abc import Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -74,6 +75,11 @@ def moment(name: str, value: datetime | None) -> str | None:
     if value is not None and not isinstance(value, datetime):
         raise TypeError(f"{name} must be a datetime, not {value!r}")
     return None if value is None else value.astimezone().isoformat()
+
+
+def used(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Leaves out the optional fields that are empty, because a broker refuses any field that it does not know yet."""
+    return {name: value for name, value in fields.items() if value}
 
 
 def jsonable(value: Any) -> Any:

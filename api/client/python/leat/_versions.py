@@ -22,7 +22,7 @@ from leat._snapshots import Folding, Snapshots
 from leat._time_limit import TimeLimit
 from leat._tracing import current_span, with_trace
 from leat._transport import Transport, log_header
-from leat._values import Duration, Key, duration, seconds
+from leat._values import Duration, Key, duration, seconds, used
 from leat.types import Point, PointOutcome, Published, Transaction, TransactionResult
 
 T = TypeVar("T")
@@ -76,8 +76,7 @@ def check_events(
 
 def delivery_of(message: Message) -> dict[str, Any]:
     """Returns the fields with which the broker detects a stale delivery of a subscription."""
-    fields = {"lease": message.fields.get("lease"), "generation": message.generation, "reader": message.reader}
-    return {name: value for name, value in fields.items() if value}
+    return used({"lease": message.fields.get("lease"), "generation": message.generation, "reader": message.reader})
 
 
 class EventStore(Transport):
@@ -181,7 +180,7 @@ class EventStore(Transport):
         versions = {key_of(other): version for other, version in (expected_versions or {}).items()}
         if not events:
             versions[key] = expected_version
-        return dumps({"messages": messages, "expectedVersions": versions}).encode()
+        return dumps({"messages": messages} | used({"expectedVersions": versions})).encode()
 
     async def _send_append(
         self, stream: str, body: bytes, dedup_id: Key | None, stores: bool, limit: TimeLimit

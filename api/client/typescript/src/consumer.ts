@@ -15,6 +15,7 @@ import {
   settlementOf,
 } from './failure.js'
 import { deliveryOf, type Held, messagesOf } from './held.js'
+import { used } from './json.js'
 import { opened, type Received, unopened } from './payload.js'
 import { Reader, retryDelayMs } from './reader.js'
 import type { Transport } from './transport.js'
@@ -470,7 +471,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
 
   /** Reports the messages in handlers, so that a crash counts an attempt only for them. */
   private tellWorking(batch: Held<T>[]): void {
-    this.write({ type: 'working', started: batch.map(({ message }) => message.receipt), finished: this.finished })
+    this.write({ type: 'working', started: used(batch.map(({ message }) => message.receipt)), finished: used(this.finished) })
     this.finished = []
   }
 

@@ -134,3 +134,8 @@ function endOfString(text: string, start: number): number {
   }
   return text.length
 }
+
+/** Leaves an optional list out of a request if it is empty, because a broker refuses any field that it does not know yet. */
+export function used<T>(list: T[]): T[] | undefined {
+  return list.length > 0 ? list : undefined
+}

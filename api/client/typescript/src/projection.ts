@@ -8,6 +8,7 @@ import { atLeastOne, type BatchOptions } from './consumer.js'
 import { erased } from './decode.js'
 import { LeatError } from './error.js'
 import type { Gate } from './gate.js'
+import { used } from './json.js'
 import { type Held, Offsets, Outage, type Rows } from './offsets.js'
 import { abortable, pauses, sleep } from './pauses.js'
 import { FailurePolicy } from './policy.js'
@@ -301,7 +302,12 @@ export class Projection<T> {
 
   private async ask({ rows, locked }: Held, firsts: Firsts): Promise<Schemas['Alignment']> {
     const next = [...firsts].map(([partition, { offset, messageId }]) => ({ partition, offset, messageId }))
-    const body = { offsets: [...rows.values()], locked, next, generation: [...firsts.values()][0]?.generation }
+    const body = {
+      offsets: used([...rows.values()]),
+      locked: used(locked),
+      next: used(next),
+      generation: [...firsts.values()][0]?.generation,
+    }
     const input = { path: { name: this.stream, point: this.point }, body }
     try {
       const signal = AbortSignal.timeout(alignTimeout)

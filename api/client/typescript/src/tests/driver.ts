@@ -35,6 +35,7 @@ interface Job {
     | 'publish'
     | 'request'
     | 'ledger'
+    | 'methods'
     | 'keys'
     | 'project'
     | 'replace'
@@ -317,6 +318,7 @@ const jobs = {
   triage,
   project,
   transactions: async () => (await import('./driver_transactions.js')).run(job, client, say),
+  methods: async () => (await import('./driver_methods.js')).run(job, say),
   consume,
   subscribe,
   ledger,
