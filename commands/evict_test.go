@@ -2,6 +2,8 @@ package commands_test
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -142,5 +144,124 @@ func TestEvictionsCostNothingUnderAnOldSnapshot_Cost(t *testing.T) { // not para
 			fillSingly(t, pool, "q", 1000, false)
 		}
 		exec(t, pool, publish)
+	}, "", publish)
+}
+
+// A message that waits for its next attempt is evicted by its age, like a ready one. One that was delayed on purpose goes after those.
+func TestEvictionTakesRetriesByAge(t *testing.T) {
+	t.Parallel()
+	const size = `"limit_messages": 9, "overflow": "dropOldest"`
+	for name, c := range map[string]struct{ policy, then string }{
+		"dropOldest":       {policy: size},
+		"deadLetterOldest": {policy: `"limit_messages": 9, "overflow": "deadLetterOldest"`},
+		"bytes":            {policy: `"limit_bytes": 18, "overflow": "dropOldest"`},
+		"keys apart":       {size, `select leat_core.unmix_runs(array(select ctid from leat.queue_runs))`},
+		"rebuild":          {size, `select leat_core.lose_views(); select leat_core.rebuild_views()`},
+		"checkpoint":       {size, `select leat_core.checkpoint(0); select leat_core.lose_views(); select leat_core.rebuild_views()`},
+		"later limit":      {policy: `"limit_messages": 0`},
+		"later overflow":   {policy: `"limit_messages": 9`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := setup(t)
+			exec(t, b.pool, `select leat_core.declare_channel('q', 'queue', 'standard', $1, 'test')`, `{"base_delay": "1 hour", `+c.policy+`}`)
+			b.publish("q", commands.Message{Payload: []byte("d1"), Delay: time.Hour})
+			b.publish("q", commands.Message{Payload: []byte("r1"), RoutingKey: "unpolled"})
+			var messages []commands.Message
+			for _, payload := range []string{"s1", "a1", "f1", "f2", "f3", "l1"} {
+				messages = append(messages, commands.Message{Payload: []byte(payload), RoutingKey: payload, Priority: 5})
+			}
+			ids := b.publish("q", messages...)
+			b.publishTexts("q", "", "r2")
+			got := b.poll(commands.PollRequest{Queue: "q", Max: 6})
+			b.failFor(0, "q", got[0])
+			exec(t, b.pool, `select leat.release('q', array(select receipt from leat.poll('q', 1)), '1 hour')`)
+			b.endLeases("q", got[5])
+			b.failFor(time.Hour, "q", got[1:5]...)
+			b.waitStates("q", "delayed:7 ready:2")
+			const alter = `select leat_core.change_waiting((leat_core.live_channel('q')).id, $1, 'message.altered', 'ann', %s)`
+			exec(t, b.pool, fmt.Sprintf(alter, `due => now() + interval '2 hours'`), ids[1])
+			exec(t, b.pool, fmt.Sprintf(alter, `priority => 1::smallint`), ids[4])
+			if c.then != "" {
+				exec(t, b.pool, c.then)
+			}
+			if strings.HasPrefix(name, "later") {
+				b.alter(evicting(9))
+			}
+
+			want := []string{"d1", "r1", "s1", "a1", "f1", "f2", "f3", "l1", "r2"}
+			for n, evicted := range []string{"r1", "f1", "f2", "f3", "l1", "r2", "n0"} {
+				payload := fmt.Sprint("n", n)
+				b.publishTexts("q", "", payload)
+				want = append(slices.DeleteFunc(want, func(p string) bool { return p == evicted }), payload)
+				require.Equal(t, want, b.waitingPayloads())
+				b.verify()
+			}
+		})
+	}
+}
+
+// Nacks that share a statement mark their backoffs too, and the preview of a limit counts in the order of the eviction.
+func TestNewLimitEvictsRetriesFirst(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	q := b.declare("q", spec.Standard, commands.PolicyPatch{})
+	b.publishTexts("q", "", "long failure", "another", "1", "2")
+	got := b.poll(commands.PollRequest{Queue: "q", Max: 2})
+	exec(t, b.pool, `select leat_core.retry_many(leat_core.live_channel('q'), 'worker', array[r.delivery, r.delivery], r.ids, '{1,2}', '{1 hour,1 hour}', '{null,null}')
+		from leat.queue_runs r where r.ids[1] = $1`, got[0].MessageID)
+	require.Equal(t, "delayed:2 ready:2", b.states("q"))
+	require.Equal(t, 1, counted(t, b.pool, fmt.Sprintf(`select leat_core.beyond_limit(jsonb_populate_record(c, '{"limit_bytes": 9, "overflow": "dropOldest"}'))
+		from leat.channels c where c.id = %d`, q.ID)))
+	b.alter(commands.PolicyPatch{Limit: commands.LimitPatch{Bytes: new(int64(9)), Overflow: new(commands.DropOldest)}})
+	require.Equal(t, []string{"another", "1", "2"}, b.waitingPayloads())
+	b.verify()
+}
+
+// The lower bound of the backoffs is raised past those that have ended, and a message below it that fails later is still found.
+func TestEvictionFindsARetryBelowTheRaisedBound(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	q := b.declare("q", spec.Standard, evicting(2))
+	b.publishTexts("q", "", "slow", "fast")
+	got := b.poll(commands.PollRequest{Queue: "q"})
+	b.failFor(time.Hour, "q", got[1])
+	failure := b.keepOpen(`select leat.nack('q', $1, 'retry', '1 hour')`, receipts(got[:1]))
+	exec(t, b.pool, `select leat_core.raise_first_backoff($1)`, q.ID)
+	require.NoError(t, failure.Commit(ctx))
+	b.publishTexts("q", "", "1")
+	require.Equal(t, []string{"fast", "1"}, b.waitingPayloads())
+	exec(t, b.pool, `select leat_core.raise_first_backoff($1)`, q.ID)
+	b.publishTexts("q", "", "2")
+	require.Equal(t, []string{"1", "2"}, b.waitingPayloads())
+	b.verify()
+}
+
+// An eviction reads neither the other retries, nor the messages that were delayed on purpose, nor the backoffs that an old snapshot keeps.
+func TestEvictingARetryCostsTheSame_Cost(t *testing.T) { // not parallel: it counts what the database reads
+	pool := dbtest.New(t)
+	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{"limit_messages": 1, "overflow": "dropOldest"}', 'test')`)
+	holder, err := pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, holder.Rollback(ctx)) })
+	_, err = holder.Exec(ctx, `select`)
+	require.NoError(t, err)
+	setLimit := func(n int) {
+		exec(t, pool, `update leat.channels set limit_messages = $1`, n)
+	}
+	const publish = `select leat.publish('q', 'x')`
+	requireFlatAfter(t, pool, 300, func(n int) {
+		setLimit(1_000_000)
+		fillSingly(t, pool, "q", n, true)
+		for range 2 * n / 100 {
+			fillSingly(t, pool, "q", 100, false)
+			exec(t, pool, `select leat.nack('q', array(select receipt from leat.poll('q', 1000)), 'retry', '1 hour')`)
+		}
+		delayed := counted(t, pool, `select count(*) from leat.queue_messages where state = 'delayed' and attempts = 0`)
+		setLimit(delayed + n)
+		for range 3 {
+			exec(t, pool, publish)
+		}
+		require.Equal(t, n-3, counted(t, pool, `select count(*) from leat.queue_messages where attempts > 0`))
 	}, "", publish)
 }

@@ -77,6 +77,27 @@ func TestDelayedRetry(t *testing.T) {
 	admin.expect(409, "PUT /api/policies/%2F/p", `{"pattern":"","definition":{"delayed-retry-type":"some"}}`)
 }
 
+func TestDropHeadDropsADelayedRetryBeforeNewerMessages(t *testing.T) {
+	t.Parallel()
+	ch := start(t).channel(t)
+	declare(t, ch, "q", rabbit.Table{"x-queue-type": "quorum", "x-max-length": 2, "x-delayed-retry-type": "all", "x-delayed-retry-min": 3_600_000})
+	get := func() rabbit.Delivery {
+		d, ok, err := ch.Get("q", false)
+		require.NoError(t, err)
+		require.True(t, ok)
+		return d
+	}
+	publish(t, ch, "", "q", texts("failed")...)
+	require.NoError(t, get().Reject(true))
+	_, ok, err := ch.Get("q", false) // waits for the rejection
+	require.NoError(t, err)
+	require.False(t, ok)
+	for _, body := range []string{"1", "2"} {
+		publish(t, ch, "", "q", texts(body)...)
+	}
+	require.Equal(t, []string{"1", "2"}, []string{string(get().Body), string(get().Body)})
+}
+
 func TestIneffectiveArgumentsAreReported(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.BorrowURL(t)

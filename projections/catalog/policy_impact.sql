@@ -19,7 +19,7 @@ begin
             from leat.queue_runs r
             cross join lateral unnest(r.ids, r.origins) i (id, origin)
             where r.channel_id = channel.id and r.state <= $DELAYED
-            window newest as (order by r.state desc, i.id desc)
+            window newest as (order by r.state = $DELAYED and not leat_core.marks_backoff(r.returned) desc, i.id desc)
         ) m
         where leat_core.excess(m.messages, channel.limit_messages, channel.amqp, 'x-max-length') > 0
             or leat_core.excess(m.bytes, channel.limit_bytes, channel.amqp, 'x-max-length-bytes') > 0);

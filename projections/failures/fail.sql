@@ -98,7 +98,7 @@ begin
     select g.channel_id, false, g.ids[p.low], case when f.due is null then $IN_FLIGHT when f.due > now_ then $DELAYED else $READY end, g.rank,
         g.routing_key, g.deliveries, case when f.due is null then g.delivery end, coalesce(f.due, g.due_at), g.expires_at,
         case when f.due is null then g.owner end, g.headers, g.ids[p.low:p.high], g.origins[p.low:p.high], g.keys[p.low:p.high],
-        case when f.due <= now_ then (select leat_core.return_position()) end
+        case when f.due <= now_ then (select leat_core.return_position()) when f.due > now_ then leat_core.backoff_mark(g.ids[p.low]) end
     from ( -- neighbours in the same nack stay together, so that the ID ranges of the parts do not overlap
         select l.tid, l.nack, min(l.n)::integer as low, max(l.n)::integer as high
         from (select l.*, l.n - row_number() over (partition by l.tid, l.nack order by l.n) as island from listed l) l

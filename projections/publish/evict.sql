@@ -1,5 +1,6 @@
--- A full queue with dropOldest or deadLetterOldest makes room by evicting its oldest messages (limits.sql). Ready messages go
--- first, and then delayed ones. The messages that the current write has brought, whose ids begin at "before", go last.
+-- A full queue with dropOldest or deadLetterOldest makes room by evicting its oldest messages (limits.sql). Those that are ready
+-- or in a backoff (backoffs.sql) go first, and then those that were delayed on purpose. The messages that the current write has brought,
+-- whose ids begin at "before", go last.
 --
 -- The excess is chosen in one snapshot, whatever other transactions have locked. A locked message is spared, because it is probably
 -- about to leave, and no other is evicted in its place. If it stays after all, the next publish evicts it.
@@ -30,6 +31,7 @@ begin
     end if;
     if leat_core.floor_is_behind(dead_before, excess.returns) then
         perform leat_core.raise_floor(channel);
+        perform leat_core.raise_first_backoff(queue);
     end if;
 end
 $$;
@@ -70,7 +72,7 @@ declare
     most     bigint; -- how many messages to look at
     enough   boolean;
 begin
-    select sum(s.messages) as messages, sum(s.bytes) as bytes into size from leat_core.size_rows(channel.id) s;
+    select sum(s.messages) as messages, sum(s.bytes) as bytes, min(s.first_backoff) as first_backoff into size from leat_core.size_rows(channel.id) s;
     if size.messages >= nullif(channel.limit_messages, 0) or size.bytes >= nullif(channel.limit_bytes, 0) then
         room := leat_core.consumer_room(channel);
     end if;
@@ -92,7 +94,7 @@ begin
             select m.*, row_number() over w <= messages or sum(m.size) over w - m.size < bytes as is_excess
             from (
                 select m.tid, m.id, coalesce((select octet_length(e.payload) from leat_core.event(m.origin) e where bytes > 0), 0) as size
-                from leat_core.eviction_order(channel.id, channel.max_priority, floor.ids, before, room, most) m
+                from leat_core.eviction_order(channel.id, channel.max_priority, floor.ids, size.first_backoff, before, room, most) m
                 offset 0
             ) m
             window w as (rows unbounded preceding)
@@ -103,17 +105,26 @@ begin
 end
 $$;
 
--- Returns the first messages of a queue in the order of eviction, without the oldest ready ones (spared). It reads the delayed runs,
--- which have no floor, only if the older ready ones are too few. The planner inlines this function and the next.
-create function leat_core.eviction_order(queue integer, max_priority integer, from_ids bigint[], before bigint, spared bigint, most bigint)
-returns table (tid tid, id bigint, origin bigint)
+-- Returns the first messages of a queue in the order of eviction, without the oldest ready ones (spared). It reads the runs that were
+-- delayed on purpose, which have no floor, only if the others are too few. The planner inlines this function and the next.
+create function leat_core.eviction_order(
+    queue integer, max_priority integer, from_ids bigint[], first_backoff bigint, before bigint, spared bigint, most bigint
+) returns table (tid tid, id bigint, origin bigint)
 language sql stable as $$
     (
+        (
+            select r.tid, i.id, coalesce(i.origin, i.id)
+            from leat_core.first_ready_runs(queue, max_priority, from_ids, 0, before - 1, spared + most) r
+            cross join lateral (select unnest(r.ids) as id, unnest(r.origins) as origin) i
+            order by i.id
+            offset spared limit most
+        )
+        union all
         select r.tid, i.id, coalesce(i.origin, i.id)
-        from leat_core.first_ready_runs(queue, max_priority, from_ids, 0, before - 1, spared + most) r
+        from leat_core.first_backoff_runs(queue, first_backoff, most) r
         cross join lateral (select unnest(r.ids) as id, unnest(r.origins) as origin) i
-        order by i.id
-        offset spared limit most
+        order by id
+        limit most
     )
     union all
     (
@@ -121,6 +132,7 @@ language sql stable as $$
         from (
             (select r.ctid as tid, r.ids, r.origins from leat.queue_runs r
              where r.channel_id = queue and r.state = $DELAYED and r.first_id > 0
+               and (r.returned <= leat_core.backoff_mark(first_backoff)) is not true
              order by r.first_id
              limit most)
             union all

@@ -62,18 +62,19 @@ begin
                 where s.channel_id = queues[n] and s.position >= least(bounds[n], leat_core.fallback_position(old_passed[n])) -- one may just have ended
                 offset 0
             ) r))
-        returning s.channel_id, s.messages, s.bytes
+        returning s.channel_id, s.messages, s.bytes, s.first_backoff
     ), totals as (
-        select t.channel_id, max(t.n) as n, coalesce(sum(t.messages), 0)::bigint as messages, coalesce(sum(t.bytes), 0)::bigint as bytes
+        select t.channel_id, max(t.n) as n, coalesce(sum(t.messages), 0)::bigint as messages, coalesce(sum(t.bytes), 0)::bigint as bytes,
+            min(t.first_backoff) as first_backoff
         from (
             select o.*, null as n from old o
             union all
-            select queues[n], null, null, n from generate_subscripts(queues, 1) n
+            select queues[n], null, null, null, n from generate_subscripts(queues, 1) n
         ) t
         group by t.channel_id
     ), merged as ( -- its position is read last, so that it is not below its own bound
-        insert into leat.queue_sizes (channel_id, position, since, passed, messages, bytes)
-        select t.channel_id, pg_sequence_last_value('leat.position_seq'), coalesce(raised, bounds[t.n]), new_passed[t.n], t.messages, t.bytes
+        insert into leat.queue_sizes (channel_id, position, since, passed, messages, bytes, first_backoff)
+        select t.channel_id, pg_sequence_last_value('leat.position_seq'), coalesce(raised, bounds[t.n]), new_passed[t.n], t.messages, t.bytes, t.first_backoff
         from totals t
     )
     select array_agg(t.messages), array_agg(t.bytes) into messages, bytes from (select * from totals order by n) t;
@@ -121,39 +122,45 @@ end
 $$;
 
 -- Adds messages to the size of a queue, or takes them away if sign is -1. Does nothing if the queue has
--- no limit. origins are the messages that have the payloads. The caller has called leat_core.fence.
-create function leat_core.add_size(queue integer, sign integer, origins bigint[]) returns void
+-- no limit. origins are the messages that have the payloads. first_backoff is the lowest id of those that begin a
+-- backoff (backoffs.sql). The caller has called leat_core.fence.
+create function leat_core.add_size(queue integer, sign integer, origins bigint[], first_backoff bigint) returns void
 language plpgsql as $$ -- runs under its callers' settings
 begin
-    insert into leat.queue_sizes (channel_id, position, messages, bytes)
+    insert into leat.queue_sizes (channel_id, position, messages, bytes, first_backoff)
     select c.id, (select s.last_value from leat.position_seq s), sign * cardinality(origins), case when c.limit_bytes = 0 then 0 else sign * (
-        select coalesce(sum(octet_length(e.payload)), 0) from leat_core.contents_at(origins) e) end
+        select coalesce(sum(octet_length(e.payload)), 0) from leat_core.contents_at(origins) e) end,
+        case when leat_core.evicts(c) then first_backoff end
     from leat.channels c
     where c.id = queue and c.limit_messages + c.limit_bytes > 0 and origins <> '{}';
 end
 $$;
 
--- Returns the queues with a limit whose size in leat.queue_sizes is wrong, with the right size. The noted
+-- Returns the queues with a limit whose size or first_backoff in leat.queue_sizes is wrong, with the right values. The noted
 -- size is null if that table has no row of the queue.
-create function leat_core.wrong_sizes() returns table (channel_id integer, messages bigint, bytes bigint, noted_messages bigint, noted_bytes bigint)
+create function leat_core.wrong_sizes()
+returns table (channel_id integer, messages bigint, bytes bigint, noted_messages bigint, noted_bytes bigint, first_backoff bigint)
 language sql stable as $$
-    select c.id, w.messages, w.bytes, s.messages, s.bytes
+    select c.id, w.messages, w.bytes, s.messages, s.bytes, w.first_backoff
     from leat.channels c
     cross join lateral (
         select coalesce(sum(cardinality(r.ids)), 0)::bigint as messages,
             coalesce(sum(case when c.limit_bytes > 0 then (
-                select sum(octet_length(e.payload)) from leat_core.contents_at(coalesce(r.origins, r.ids)) e) end), 0)::bigint as bytes
+                select sum(octet_length(e.payload)) from leat_core.contents_at(coalesce(r.origins, r.ids)) e) end), 0)::bigint as bytes,
+            min(r.ids[1]) filter (where leat_core.marks_backoff(r.returned) and leat_core.evicts(c)) as first_backoff
         from (
-            select q.ids, q.origins from leat.queue_runs q where q.channel_id = c.id and q.state <= $DELAYED
+            select q.ids, q.origins, q.returned from leat.queue_runs q where q.channel_id = c.id and q.state <= $DELAYED
             union all
-            select u.ids, u.origins from leat.unplaced u where u.channel_id = c.id and u.state <= $DELAYED
+            select u.ids, u.origins, null from leat.unplaced u where u.channel_id = c.id and u.state <= $DELAYED
         ) r
     ) w
     cross join lateral (
-        select sum(z.messages)::bigint as messages, sum(z.bytes)::bigint as bytes from leat.queue_sizes z where z.channel_id = c.id
+        select sum(z.messages)::bigint as messages, sum(z.bytes)::bigint as bytes, min(z.first_backoff) as first_backoff
+        from leat.queue_sizes z
+        where z.channel_id = c.id
     ) s
     where c.limit_messages + c.limit_bytes > 0 and c.deleted_at is null
-      and (w.messages, w.bytes) is distinct from (s.messages, s.bytes)
+      and ((w.messages, w.bytes) is distinct from (s.messages, s.bytes) or w.first_backoff < coalesce(s.first_backoff, 9223372036854775807))
 $$;
 
 -- Corrects the recorded sizes of queues with a limit, as needed after a rebuild or when a queue gets a limit. Requests
@@ -163,8 +170,8 @@ create function leat_core.mend_sizes(queue integer default null, scope int4multi
 language plpgsql as $$ -- runs under its callers' settings
 begin
     perform leat_core.fence();
-    insert into leat.queue_sizes (channel_id, position, messages, bytes)
-    select w.channel_id, s.last_value, w.messages - coalesce(w.noted_messages, 0), w.bytes - coalesce(w.noted_bytes, 0)
+    insert into leat.queue_sizes (channel_id, position, messages, bytes, first_backoff)
+    select w.channel_id, s.last_value, w.messages - coalesce(w.noted_messages, 0), w.bytes - coalesce(w.noted_bytes, 0), w.first_backoff
     from leat_core.wrong_sizes() w
     cross join leat.position_seq s
     where (queue is null or w.channel_id = queue) and leat_core.in_scope(w.channel_id, scope);

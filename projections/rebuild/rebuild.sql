@@ -27,10 +27,10 @@ begin
         -- An island is a sequence of neighbouring messages that can share a run: of a FIFO key, or of a priority in a
         -- standard queue. Each run comes from one island, so that the runs never overlap.
         select f.*, sum(b.bytes) over w - b.bytes as before,
-            (f.own_key, f.state, f.deliveries, f.delivery, f.due_at, f.expires_at, f.owner, f.cause, f.died_at, f.headers, f.origin is null)
+            (f.own_key, f.state, f.deliveries, f.delivery, f.due_at, f.expires_at, f.owner, f.cause, f.died_at, f.headers, f.backoff, f.origin is null)
                 is distinct from (lag(f.own_key) over w, lag(f.state) over w, lag(f.deliveries) over w, lag(f.delivery) over w, lag(f.due_at) over w,
                     lag(f.expires_at) over w, lag(f.owner) over w, lag(f.cause) over w, lag(f.died_at) over w,
-                    lag(f.headers) over w, lag(f.origin) over w is null)
+                    lag(f.headers) over w, lag(f.backoff) over w, lag(f.origin) over w is null)
                 -- leat_core.has_unfinished_message looks these up by first_id.
                 or f.id in (select s.regular_message_id from leat.schedules s where s.regular_message_id is not null) as begins
         from keyed f
@@ -46,7 +46,7 @@ begin
     ), filled as (
         -- All messages grouped into one row have the same values in these columns, so min() merely picks that value.
         insert into leat.queue_runs (channel_id, routing_key, keys, rank, fifo, state, deliveries, delivery, due_at, expires_at,
-            owner, cause, died_at, first_id, ids, origins, headers)
+            owner, cause, died_at, first_id, ids, origins, headers, returned)
         select n.channel_id,
             case when min(n.routing_key collate "C") = max(n.routing_key collate "C") then min(n.routing_key collate "C") end,
             case when min(n.routing_key collate "C") <> max(n.routing_key collate "C") then array_agg(n.routing_key order by n.id) end,
@@ -56,7 +56,9 @@ begin
             min(n.deliveries), min(n.delivery), min(n.due_at), min(n.expires_at), min(n.owner), (array_agg(n.cause))[1], min(n.died_at),
             min(n.id), array_agg(n.id order by n.id),
             case when bool_or(n.origin is not null) then array_agg(coalesce(n.origin, n.id) order by n.id) end,
-            (array_agg(n.headers))[1]
+            (array_agg(n.headers))[1],
+            -- This reads the clock after the state has, so no ready run gets the mark.
+            case when bool_and(n.backoff) and min(n.due_at) > clock_timestamp() then leat_core.backoff_mark(min(n.id)) end
         from numbered n
         group by n.channel_id, n.own_key, n.rank, n.state = $DEAD, n.island, (n.before - n.island) / 1600, -- put as many messages into each row as a publish would
             case when n.own_key is null then n.id / leat_core.mixed_width() end
@@ -183,9 +185,9 @@ begin
         returning position
     )
     insert into leat.checkpoint_runs (checkpoint, channel_id, state, rank, routing_key, deliveries, delivery, due_at,
-        expires_at, owner, cause, died_at, ids, origins, headers, keys)
+        expires_at, owner, cause, died_at, ids, origins, headers, keys, backoff)
     select m.position, r.channel_id, r.state, r.rank, r.routing_key, r.deliveries, r.delivery, r.due_at, r.expires_at, r.owner,
-        r.cause, r.died_at, r.ids, r.origins, r.headers, r.keys
+        r.cause, r.died_at, r.ids, r.origins, r.headers, r.keys, leat_core.marks_backoff(r.returned)
     from made m, leat.queue_runs r;
     if not exists (select from leat.checkpoints c where c.position = settled) then
         return null;

@@ -39,7 +39,7 @@ begin
         insert into leat.queue_runs as n (channel_id, fifo, first_id, state, rank, routing_key, deliveries, delivery, due_at,
             expires_at, owner, cause, died_at, headers, ids, origins, keys, returned)
         select r.channel_id, r.fifo, p.ids[1], r.state, r.rank, r.routing_key, r.deliveries, r.delivery, r.due_at,
-            r.expires_at, r.owner, r.cause, r.died_at, r.headers, p.ids, p.origins, p.keys, r.returned
+            r.expires_at, r.owner, r.cause, r.died_at, r.headers, p.ids, p.origins, p.keys, leat_core.returned_of_part(r.returned, p.ids[1])
         from split s
         join parts p on p.tid = s.tid
         join leat.queue_runs r on r.ctid = s.tid
@@ -69,7 +69,7 @@ begin
         insert into leat.queue_runs as n (channel_id, fifo, first_id, state, rank, routing_key, deliveries, delivery, due_at,
             expires_at, owner, headers, ids, origins, returned)
         select r.channel_id, r.fifo, r.ids[p.low], r.state, r.rank, r.keys[p.low], r.deliveries, r.delivery, r.due_at,
-            r.expires_at, r.owner, r.headers, r.ids[p.low:p.high], r.origins[p.low:p.high], r.returned
+            r.expires_at, r.owner, r.headers, r.ids[p.low:p.high], r.origins[p.low:p.high], leat_core.returned_of_part(r.returned, r.ids[p.low])
         from mixed r
         cross join lateral (
             select i as low, lead(i - 1, 1, cardinality(r.ids)) over () as high
@@ -122,6 +122,7 @@ begin
     end if;
     perform leat_core.fence();
     select x.state, x.attempts, coalesce(x.state <= $DELAYED, false) as waits, c.limit_messages + c.limit_bytes > 0 as limited,
+        x.kind in ('message.retried', 'message.lease_expired') and due > now_ and c.mode <> 'fifo' as backoff, -- kinds: fails - message.dead_lettered
         case when c.mode <> 'fifo' then c.message_ttl end as message_ttl -- otherwise leat_core.recover_fifo decides
     into effect
     from leat.effects x
@@ -135,7 +136,8 @@ begin
             select o.id
             from leat.queue_runs r
             cross join lateral unnest(coalesce(r.origins, r.ids)) o (id)
-            where r.ctid = any (runs) and (r.state <= $DELAYED) <> effect.waits));
+            where r.ctid = any (runs) and (r.state <= $DELAYED) <> effect.waits),
+            (select min(r.first_id) from leat.queue_runs r where effect.backoff and r.ctid = any (runs)));
     end if;
     for part in
         select array_agg(r.tid) as runs, range_agg(r.span) as ids, sum(r.size) as size,
@@ -177,8 +179,11 @@ begin
                 update leat.queue_runs r
                 set state = case when effect.state = $DELAYED and due <= now_ and not r.fifo then $READY else effect.state end, -- if already due, make it ready without a sweep
                     deliveries = coalesce(r.deliveries + effect.attempts, 0), due_at = part.due,
-                    returned = case when not r.fifo and (effect.state = $READY or (effect.state = $DELAYED and due <= now_))
-                        then (select leat_core.return_position()) end,
+                    returned = case
+                        when not r.fifo and (effect.state = $READY or (effect.state = $DELAYED and due <= now_)) then (select leat_core.return_position())
+                        when effect.backoff then leat_core.backoff_mark(r.first_id)
+                        when effect.state = $DELAYED and r.due_at = part.due and leat_core.marks_backoff(r.returned) then r.returned -- only a new priority
+                    end,
                     rank = coalesce(9 - priority, r.rank),
                     delivery = case effect.state when $IN_FLIGHT then r.delivery when $DEAD then event end,
                     owner = case when effect.state = $IN_FLIGHT then r.owner end,
