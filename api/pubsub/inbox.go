@@ -107,8 +107,8 @@ func (b *Inbox) EnterTx(ctx context.Context, tx pgx.Tx, msg *message.Message) (f
 }
 
 // Prune deletes this consumer's records of processed messages that are older than the given age, and returns how many
-// it deleted. A pruned message would be processed again if redelivered, so the age must exceed the longest possible
-// time between two deliveries of a message.
+// it deleted. A pruned message would be processed again if redelivered, so the age must exceed that of each message
+// that can still come back, which includes retries and dead letters. By default, a dead letter waits until an operator acts.
 func (b *Inbox) Prune(ctx context.Context, age time.Duration) (int64, error) {
 	return b.inbox.Prune(ctx, b.db, age)
 }

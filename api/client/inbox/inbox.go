@@ -125,8 +125,8 @@ func (b *Inbox) Enter(ctx context.Context, tx pgx.Tx, id string) (first bool, er
 	return enterByID(ctx, b.store, apptx.PgxQuery(tx), id)
 }
 
-// Prune forgets the ids that are older than age, and returns their number. Age must be longer than the longest
-// time between two deliveries of a message.
+// Prune forgets the ids that are older than age, and returns their number. Age must exceed that of each message that can
+// still come back, which includes retries and dead letters. By default, a dead letter waits until an operator acts.
 func (b *Inbox) Prune(ctx context.Context, db DB, age time.Duration) (int64, error) {
 	return b.store.Prune(ctx, apptx.Pgx(db), age)
 }

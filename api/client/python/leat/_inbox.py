@@ -227,7 +227,7 @@ class Inbox(Statements):
         return to_its_end(self._once, connection, message, effect, key)
 
     def prune(self, connection: Any, age: Duration) -> int:
-        """Forgets the ids that are older than age, which must exceed any time between two deliveries."""
+        """Forgets the ids older than age, which must exceed that of any message still queued or dead-lettered."""
         return to_its_end(self._prune, connection, age)
 
 

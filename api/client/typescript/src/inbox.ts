@@ -131,7 +131,7 @@ export class Inbox {
     }
   }
 
-  /** Forgets the ids that are older than age, such as '7 days', which must exceed any time between two deliveries. */
+  /** Forgets the ids that are older than age, such as '90 days'. It must exceed that of any message still queued or dead-lettered. */
   async prune(database: Database | Orm, age: string): Promise<number> {
     expect('age', age, 'string')
     const cutoff = 'statement_timestamp() - $3::interval'
