@@ -116,28 +116,37 @@ func (q *Queries) CommonestErrors(ctx context.Context, queues []string) (map[str
 	return found, stmt.Wrap(err, "read the errors of queues")
 }
 
+// Delays says why the messages of a queue are delayed, or were before their present attempt.
+type Delays struct {
+	Queue        string
+	Postponed    bool           // some were snoozed or rescheduled, and none waits for the end of a backoff
+	BackoffEnded *time.Duration // since the end of the latest backoff of a message that is still queued; 0 while it lasts, nil if there is none
+}
+
 // A message is postponed if a consumer snoozes it, or an operator changes its due time. Either replaces an earlier backoff.
-const postponedQueuesSQL = `-- queries.PostponedQueues
-select c.name, f.postponed
+// So its last event, apart from those of its present attempt, says what it has waited for.
+const recentDelaysSQL = `-- queries.RecentDelays
+select c.name,
+       coalesce(d.postponed and (d.backoff_end > statement_timestamp()) is not true, false),
+       case when d.backoff_end is not null then greatest(statement_timestamp() - d.backoff_end, '0') end
 from unnest($1::text[]) n (name)
 join leat.channels c on c.name = n.name and c.deleted_at is null
 cross join lateral (
-    select coalesce(bool_or(m.postponed is not null) and not bool_or(coalesce(m.retried, 0) > coalesce(m.postponed, 0)), false) as postponed
+    select bool_or(m.postponed) as postponed, max(m.due_at) filter (where not m.postponed) as backoff_end
     from (
-        select max(e.position) filter (where e.kind = 'message.altered') as postponed,
-               max(e.position) filter (where e.kind <> 'message.altered' and e.due_at > statement_timestamp()) as retried
+        select distinct on (i.id) e.kind, e.due_at, e.kind = 'message.altered' and e.due_at > e.at as postponed
         from (select e.* ` + fromNewestBatchesSQL + ` limit 200) e
         cross join unnest(e.message_ids) i (id)
-        where e.kind in ('message.retried', 'message.lease_expired', 'message.altered') -- kinds: fails - message.dead_lettered + message.altered
-        group by i.id
+        where e.kind not in ('message.delivered', 'message.extended', 'message.released') -- kinds: leases + message.released
+        order by i.id, e.position desc
     ) m
-) f`
+    where m.kind in ('message.retried', 'message.lease_expired', 'message.altered') -- kinds: fails - message.dead_lettered + message.altered
+) d`
 
-// PostponedQueues reports, by queue, whether its delayed messages wait because they were postponed, and none for the end of a
-// backoff. It samples the last 200 events of each queue.
-func (q *Queries) PostponedQueues(ctx context.Context, queues []string) (map[string]bool, error) {
-	found, err := valuesByChannel[bool](ctx, q, postponedQueuesSQL, queues)
-	return found, stmt.Wrap(err, "look for snoozed messages")
+// RecentDelays describes the delays of each queue. It samples their last 200 events.
+func (q *Queries) RecentDelays(ctx context.Context, queues []string) ([]Delays, error) {
+	list, err := stmt.WithGenericPlan(ctx, q.pool, pgx.RowToStructByPos[Delays], recentDelaysSQL, queues)
+	return list, stmt.Wrap(err, "look for backoffs and snoozes")
 }
 
 // Death describes a message whose last attempt has failed, together with those of its copies that died in the same queue.

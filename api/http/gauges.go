@@ -132,6 +132,12 @@ func expiredRunGauges(state *alerts.State) []gauge[queries.Schedule] {
 	}
 }
 
+func blockedScheduleGauges(state *alerts.State) []gauge[queries.Schedule] {
+	return []gauge[queries.Schedule]{
+		{"schedule_blocked_seconds", "How long the schedule has skipped its runs behind one that keeps failing in this queue. 0 during the first 5 minutes of skips. With 0, the label queue is empty.", func(s *queries.Schedule) float64 { return state.Blocked[s.Name].Seconds() }},
+	}
+}
+
 var projectionGauges = []gauge[queries.Projection]{
 	{"projection_lag_seconds", "Projection lag: age of the first unapplied event.", func(p *queries.Projection) float64 { return p.Lag.Seconds() }},
 	{"projection_failed", "1: the projection waits at an event that it cannot apply.", func(p *queries.Projection) float64 { return boolToFloat(p.FailedPosition != nil) }},
@@ -385,6 +391,9 @@ func (s *server) collectScheduleGauges(ctx context.Context, r *gaugeSamples, sta
 	state.Schedules = schedules
 	collectGauges(r, scheduleGauges(state.Status.Now), []string{"schedule"}, func() ([]queries.Schedule, error) { return schedules, nil },
 		func(s *queries.Schedule) []string { return []string{s.Name} })
+	state.Blocked, err = alerts.ReadBlocked(ctx, s.Queries, schedules, state.Status.Now)
+	collectGauges(r, blockedScheduleGauges(state), []string{"schedule", "queue"}, func() ([]queries.Schedule, error) { return schedules, err },
+		func(s *queries.Schedule) []string { return []string{s.Name, state.BlockedIn(s)} })
 	state.ExpiredRuns, err = s.Queries.ExpiredRuns(ctx)
 	collectGauges(r, expiredRunGauges(state), []string{"schedule", "queue"}, func() ([]queries.Schedule, error) { return schedules, err },
 		func(s *queries.Schedule) []string { return []string{s.Name, state.ExpiredIn(s)} })

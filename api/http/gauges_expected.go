@@ -31,6 +31,7 @@ func (r *gaugeSamples) addExpectations(state *alerts.State, channels []queries.C
 	others.Schedules = state.Schedules[schedules:]
 	for _, s := range state.Schedules[:schedules] {
 		labelled[state.ExpiredIn(&s)] = true
+		labelled[state.BlockedIn(&s)] = true
 	}
 	exchanges := min(len(state.Exchanges), maxSeriesPerMetric)
 	others.Exchanges = state.Exchanges[exchanges:]

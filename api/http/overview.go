@@ -78,6 +78,9 @@ func (s *server) getOverview(c *call) error {
 			overview.PausedSchedules = append(overview.PausedSchedules, schedule.Name)
 		}
 	}
+	for _, f := range state.Unsuccessful() {
+		overview.FailingQueues = append(overview.FailingQueues, alerts.ChannelOf(&f))
+	}
 	overview.Pauses = pausesOf(state)
 	return c.respond(http.StatusOK, overview)
 }
@@ -148,6 +151,7 @@ func (s *server) visibleState(c *call, all *alerts.State) *alerts.State {
 		Exchanges:    slices.DeleteFunc(all.Exchanges, hidden),
 		Progress:     all.Progress,
 		ExpiredRuns:  all.ExpiredRuns,
+		Blocked:      all.Blocked,
 		Expectations: all.Expectations,
 		Projections:  statisticsLag(all.Projections),
 	}

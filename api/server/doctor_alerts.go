@@ -100,9 +100,13 @@ func (d *doctor) reportIfUnserved() {
 func (d *doctor) checkConsumers(ctx context.Context) {
 	if d.hasAlertState && d.alertState.Rebuilding == nil {
 		firing := d.reportAlerts("queues")
+		unsuccessful := d.alertState.Unsuccessful()
+		for _, f := range unsuccessful {
+			d.notice("queues", f.Fix, "%s", f.Detail)
+		}
 		if old := d.alertState.OldDeadLetters(); old != "" {
 			d.notice("queues", "leat dead-letters count -- fix the cause, then recover them; purge only what nobody needs", "%s", old)
-		} else if !firing {
+		} else if !firing && len(unsuccessful) == 0 {
 			d.pass("queues", "")
 		}
 	}

@@ -146,6 +146,14 @@ groups:
         annotations:
           summary: The last run of the schedule {{ $labels.schedule }} was unroutable.
 
+      - alert: LeatScheduleBlocked
+        expr: >
+          (max by (schedule, queue) (leat_schedule_blocked_seconds) > 300)
+          unless on (queue) leat_queue_alert_expected{alert="LeatScheduleBlocked"}
+        labels: {severity: warning}
+        annotations:
+          summary: The schedule {{ $labels.schedule }} has skipped its runs for {{ $value | humanizeDuration }}, because one keeps failing in the queue {{ $labels.queue }}.
+
       - alert: LeatLogHeldBack
         expr: max(leat_log_settled_held_seconds) > 60
         labels: {severity: warning}

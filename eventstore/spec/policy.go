@@ -40,7 +40,7 @@ type PolicyPatch struct {
 
 	ProcessingTimeout *Duration `json:"processingTimeout,omitempty" topic:"Failures" rule:"timeout" doc:"time after which an attempt fails, however often its lease was extended; default 0s: never"`
 
-	ExpectedAlerts *[]string `json:"expectedAlerts,omitempty" topic:"Alerts" for:"queue,stream,exchange" omit:"unset" nullable:"false" keywords:"LeatNoConsumers,LeatMessagesWait,LeatMessagesStayInFlight,LeatAttemptsFail,LeatMessagesExpire,LeatQueueAlmostFull,LeatNoReaders,LeatStreamLag,LeatReaderLostMessages,LeatPointStopped,LeatDeadLetters,LeatCircuitOpen,LeatMessagesKeepFailing,LeatMessagesDropped,LeatUnroutable,LeatScheduleExpired,LeatFailuresForwarded" doc:"alerts that are normal for this channel, such as LeatNoConsumers; they stay visible, but do not fire"`
+	ExpectedAlerts *[]string `json:"expectedAlerts,omitempty" topic:"Alerts" for:"queue,stream,exchange" omit:"unset" nullable:"false" keywords:"LeatNoConsumers,LeatMessagesWait,LeatMessagesStayInFlight,LeatAttemptsFail,LeatMessagesExpire,LeatQueueAlmostFull,LeatNoReaders,LeatStreamLag,LeatReaderLostMessages,LeatPointStopped,LeatDeadLetters,LeatCircuitOpen,LeatMessagesKeepFailing,LeatMessagesDropped,LeatUnroutable,LeatScheduleExpired,LeatFailuresForwarded,LeatScheduleBlocked" doc:"alerts that are normal for this channel, such as LeatNoConsumers; they stay visible, but do not fire"`
 	ExpectedWait   *Duration `json:"expectedWait,omitempty" topic:"Alerts" for:"queue,stream" omit:"unset" doc:"how long messages may wait, with or without a consumer, before an alert fires; default 0s: the usual thresholds"`
 }
 

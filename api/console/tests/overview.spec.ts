@@ -194,3 +194,26 @@ test('an error queue stays in sight when its failures are expected, and their re
   await broker.api('POST', '/v1/queues/mails/ack', { receipts: [deliveries[0].receipt] })
   await expect(page.getByText('All is well.')).toBeVisible()
 })
+
+test('a queue whose retries are in flight is not well, until one succeeds', async ({ page, own: broker }) => {
+  await broker.api('PUT', '/v1/channels/payments', {})
+  await broker.publish('payments', { payload: 1 })
+  await broker.fail('payments', 1, { delay: '0s' })
+  const { deliveries } = await broker.api('POST', '/v1/queues/payments/poll', { lease: '1h' })
+  await page.goto(broker.url)
+  await expect(page.getByText('No alert is firing. Attempts fail and none succeeds in payments.')).toBeVisible()
+  await broker.api('POST', '/v1/queues/payments/ack', { receipts: [deliveries[0].receipt] })
+  await expect(page.getByText('All is well.')).toBeVisible()
+})
+
+test('a schedule that a failing run blocks needs attention', async ({ page, own: broker }) => {
+  await broker.api('PUT', '/v1/channels/jobs', {})
+  await broker.api('PUT', '/v1/schedules/refresh', { cron: '* * * * * *', channel: 'jobs', payload: 1, overlap: 'skip' })
+  await expect.poll(async () => (await broker.api('GET', '/v1/schedules/refresh')).skippedSince).toBeTruthy()
+  await broker.fail('jobs', 1, { delay: '1h' })
+  await broker.age('7 min')
+  await broker.sql(`update leat.schedules set skipped_since = skipped_since - '7 min'::interval`)
+  await page.goto(broker.url)
+  const troubled = page.getByRole('region', { name: 'Needs attention', exact: true }).locator('tbody tr')
+  await expect(troubled).toHaveText([/^jobsA failing run has blocked refresh for 7 min.*Review the schedule/])
+})

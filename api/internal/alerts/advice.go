@@ -12,6 +12,7 @@ import (
 var normalStates = map[string]string{
 	"LeatAttemptsFail":        "jobs fail and retry on purpose",
 	"LeatMessagesKeepFailing": "some jobs fail and retry on purpose",
+	"LeatScheduleBlocked":     "scheduled runs fail and retry on purpose",
 	"LeatMessagesExpire":      "all messages may expire unread",
 	"LeatMessagesDropped":     "most messages may be dropped",
 	"LeatQueueAlmostFull":     "the queue is meant to be full",

@@ -26,6 +26,7 @@ type Progress struct {
 	FailingMessages int64         // the messages behind either of the two
 	Looping         bool          // they keep coming back as copies, and each is counted once
 	Error           string        // their commonest error; only Read sets it, and only once an alert fires
+	Unsuccessful    int64         // the messages that are being retried while no attempt succeeds, however briefly
 
 	Expiring    time.Duration // how long messages have kept expiring without an ack
 	Overflowing time.Duration // how long the queue has been at its limit without a delivery
@@ -51,7 +52,7 @@ func (p Progress) Dropped() int64 {
 func ReadProgress(ctx context.Context, q *queries.Queries, queues []queries.Backlog) (map[string]Progress, error) {
 	var suspects []string
 	for _, b := range queues {
-		if b.FailedWaiting+b.FailedInFlight > 0 || b.DeliveryRate > 0 && b.Ready > 0 {
+		if retried(&b) > 0 || b.DeliveryRate > 0 && b.Ready > 0 {
 			suspects = append(suspects, b.Queue)
 		}
 	}
@@ -66,10 +67,10 @@ func ReadProgress(ctx context.Context, q *queries.Queries, queues []queries.Back
 	progress := map[string]Progress{}
 	var failing []queries.Backlog
 	for _, b := range queues {
-		if h := histories[b.Queue]; h != nil {
+		if h := histories[b.Queue]; h != nil || retried(&b) > 0 {
 			progress[b.Queue] = h.progress(&b, sample{})
 		}
-		if progress[b.Queue].isFailing() {
+		if p := progress[b.Queue]; p.FailingMessages+p.Unsuccessful > 0 {
 			failing = append(failing, b)
 		}
 	}
@@ -82,6 +83,9 @@ func ReadProgress(ctx context.Context, q *queries.Queries, queues []queries.Back
 	}
 	return progress, addForwarded(ctx, q, queues, progress)
 }
+
+// retried returns how many messages of a queue have failed, and are delayed, due or in flight again.
+func retried(b *queries.Backlog) int64 { return b.FailedWaiting + b.FailedInFlight }
 
 // addForwarded counts the failures that leave no dead letter behind.
 func addForwarded(ctx context.Context, q *queries.Queries, queues []queries.Backlog, progress map[string]Progress) error {
@@ -103,11 +107,15 @@ func addForwarded(ctx context.Context, q *queries.Queries, queues []queries.Back
 	return err
 }
 
-// sample is what a queue's newest events say, and its statistics cannot. It only ever weakens a finding, so it is read only for
-// the queues that have one without it.
+// sample is what a queue's newest events say, and its statistics cannot. It is read only for the queues that have failing messages.
 type sample struct {
-	postponed bool // the delayed messages that have failed before wait for a snooze, and not for a backoff
-	deaths    []queries.Death
+	queries.Delays
+	deaths []queries.Death
+}
+
+// awaitsRetries reports whether a queue has failed messages, and these have not merely been postponed since.
+func (s sample) awaitsRetries(b *queries.Backlog) bool {
+	return retried(b) > 0 && (!s.Postponed || s.BackoffEnded != nil)
 }
 
 func readSamples(ctx context.Context, q *queries.Queries, queues []queries.Backlog) (map[string]sample, error) {
@@ -118,7 +126,7 @@ func readSamples(ctx context.Context, q *queries.Queries, queues []queries.Backl
 	for _, b := range queues {
 		names = append(names, b.Queue)
 	}
-	postponed, err := q.PostponedQueues(ctx, names)
+	delays, err := q.RecentDelays(ctx, names)
 	if err != nil {
 		return nil, err
 	}
@@ -127,8 +135,8 @@ func readSamples(ctx context.Context, q *queries.Queries, queues []queries.Backl
 		return nil, err
 	}
 	samples := map[string]sample{}
-	for _, name := range names {
-		samples[name] = sample{postponed: postponed[name]}
+	for _, d := range delays {
+		samples[d.Queue] = sample{Delays: d}
 	}
 	for _, d := range deaths {
 		s := samples[d.Queue]
@@ -163,15 +171,15 @@ func (h history) progress(b *queries.Backlog, s sample) Progress {
 	all.countLoopsOnce(s.deathsSinceAck())
 	most := h.failuresAmongAcks()
 	most.countLoopsOnce(s.deaths)
-	inBackoff := b.Retrying > 0 && !s.postponed
+	p.Unsuccessful = all.unsuccessful(b, s, p.Acked)
 	p.Looping = all.looping
 	switch messages := all.messages(b); {
 	case !all.failedAgain && messages <= all.acked: // most messages have succeeded, and the others await their retry
 	case messages > 1 && (all.arrived > 1 || float64(messages) > stragglerShare*float64(all.acked)):
-		p.Outage = all.duration(inBackoff)
+		p.Outage = all.duration(b, s)
 		p.FailingMessages = messages
 	case messages > 0:
-		p.PartlyFailing = all.duration(inBackoff)
+		p.PartlyFailing = all.duration(b, s)
 		p.FailingMessages = messages
 	}
 	if messages := most.messages(b); p.Outage <= noProgressThreshold && messages > most.acked && most.length() > p.PartlyFailing {
@@ -208,6 +216,7 @@ type failures struct {
 	arrived     int64 // new messages
 	died        int64 // less the recovered ones, so that the probes of a circuit do not count one message many times
 	acked       int64 // the successes to compare the failures with
+	attempts    int64 // the failed ones
 	failedAgain bool  // an attempt has failed in a minute without an ack
 
 	ackAge  time.Duration // since the end of the last minute with an ack; 0 if there is none
@@ -236,16 +245,33 @@ func (f *failures) messages(b *queries.Backlog) int64 {
 	if !f.found {
 		return 0
 	}
-	return b.FailedWaiting + b.FailedInFlight + max(0, f.died)
+	return retried(b) + max(0, f.died)
 }
 
-// duration goes beyond the last failure only during a backoff. A message that is ready, snoozed or in flight may well succeed at its
-// next attempt.
-func (f *failures) duration(inBackoff bool) time.Duration {
+// unsuccessful returns how many messages are being retried while no attempt succeeds. recentAcks are those within the time Recent.
+// It is 0 where most messages have just succeeded, and the others await their first retry.
+func (f *failures) unsuccessful(b *queries.Backlog, s sample, recentAcks int64) int64 {
+	messages := f.messages(b)
+	failing := f.failedAgain || messages > f.acked || f.attempts > messages
 	switch {
-	case inBackoff:
+	case f.looping && failing && f.last < Recent:
+		return messages
+	case s.awaitsRetries(b) && (failing || recentAcks == 0):
+		return retried(b)
+	default:
+		return 0
+	}
+}
+
+// duration goes beyond the last failure only until the end of its backoff. A message that is ready, snoozed or in flight may well
+// succeed at its next attempt. But until one has, the failures count, however long ago they were.
+func (f *failures) duration(b *queries.Backlog, s sample) time.Duration {
+	switch {
+	case b.Retrying > 0 && !s.Postponed:
 		return f.first
-	case f.last < Recent:
+	case s.awaitsRetries(b) && s.BackoffEnded != nil:
+		return f.first - min(f.last, *s.BackoffEnded)
+	case s.awaitsRetries(b) || f.last < Recent:
 		return f.length()
 	default:
 		return 0
@@ -259,6 +285,7 @@ func (h history) failuresSinceAck() (f failures) {
 		if m.Waiting == 0 && f.farFrom(&m) {
 			break
 		}
+		f.attempts += m.FailedAfterAck
 		if m.Acked > 0 {
 			if m.FailedAfterAck > 0 {
 				f.extendTo(&m)

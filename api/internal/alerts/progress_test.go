@@ -52,6 +52,7 @@ func TestProgress(t *testing.T) {
 		"an outage long ago":           {retrying(0), []history{during(20, 30, death)}, ""},
 		"a failure long after a death": {retrying(1), []history{once(0, failed(1)), once(180, death)}, ""},
 		"long second attempts":         {queries.Backlog{FailedInFlight: 4}, []history{once(8, failed(4))}, ""},
+		"retries after a long backoff": {queries.Backlog{FailedInFlight: 4}, []history{during(30, 40, failed(4))}, outage},
 		"a worker that has closed":     {queries.Backlog{FailedWaiting: 20}, []history{once(7, minute{Acked: 10, Failed: 20, FailedAfterAck: 20, Waiting: 20})}, ""},
 		"failures without a backoff":   {queries.Backlog{FailedWaiting: 30}, []history{during(0, 6, failed(30))}, outage},
 		"a poison message":             {retrying(1), []history{during(0, 9, failed(1))}, notice},
@@ -72,6 +73,33 @@ func TestProgress(t *testing.T) {
 	} {
 		s := State{Queues: []queries.Backlog{c.queue}, Progress: map[string]Progress{"": slices.Concat(c.history...).progress(&c.queue, sample{})}}
 		assert.Equal(t, c.want, namesOf(s.Firing("")), name)
+	}
+}
+
+func TestUnsuccessfulQueues(t *testing.T) {
+	t.Parallel()
+	inFlight := queries.Backlog{FailedInFlight: 2}
+	afterAcks := func(failed int64) history {
+		return once(0, minute{Acked: 10, Failed: failed, FailedAfterAck: failed, Waiting: 2})
+	}
+	loop := once(0, minute{Arrived: 2, Failed: 2, Died: 2})
+	for name, c := range map[string]struct {
+		queue   queries.Backlog
+		history history
+		deaths  []queries.Death
+		want    int
+	}{
+		"before the statistics know":  {inFlight, nil, nil, 1},
+		"first retries after acks":    {inFlight, afterAcks(2), nil, 0},
+		"failed retries after acks":   {inFlight, afterAcks(4), nil, 1},
+		"an ack after the failures":   {inFlight, slices.Concat(afterAcks(0), once(1, minute{Failed: 9, Waiting: 2})), nil, 0},
+		"a paused queue":              {queries.Backlog{FailedWaiting: 2, Paused: true}, afterAcks(4), nil, 0},
+		"an outage that has an alert": {inFlight, during(0, 6, minute{Failed: 2, Waiting: 2}), nil, 0},
+		"a retry loop":                {queries.Backlog{ForwardsDead: true}, loop, []queries.Death{{Copies: 2}}, 1},
+		"dead letters":                {queries.Backlog{}, loop, []queries.Death{{Copies: 1}, {Copies: 1}}, 0},
+	} {
+		s := State{Queues: []queries.Backlog{c.queue}, Progress: map[string]Progress{"": c.history.progress(&c.queue, sample{deaths: c.deaths})}}
+		assert.Len(t, s.Unsuccessful(), c.want, name)
 	}
 }
 

@@ -155,6 +155,13 @@ var Rules = []Rule{
 		title:   "Schedules reach no queue", doctorCheck: "readers", find: missedSchedules,
 	},
 	{
+		Name:    "LeatScheduleBlocked", // fires without delay: the gauge has measured the time
+		Expr:    exceedsExpr("schedule, queue", "schedule_blocked_seconds", noProgressThreshold),
+		Summary: "The schedule {{ $labels.schedule }} has skipped its runs for {{ $value | humanizeDuration }}, because one keeps failing in the queue {{ $labels.queue }}.",
+		title:   "Failing runs block schedules", doctorCheck: "readers", find: blockedSchedules,
+		channelLabel: "queue", threshold: noProgressThreshold,
+	},
+	{
 		Name:    "LeatLogHeldBack",
 		Expr:    fmt.Sprintf("max(leat_log_settled_held_seconds) > %.0f", logBlockedThreshold.Seconds()),
 		Summary: "An open transaction has held back the readers of the log for {{ $value | humanizeDuration }}.",

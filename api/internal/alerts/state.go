@@ -28,6 +28,8 @@ type State struct {
 	Progress    map[string]Progress // by queue
 	ExpiredRuns map[string]string   // by schedule: the queue in which a run has expired
 
+	Blocked map[string]time.Duration // by schedule: how long it has skipped its runs behind a failing one
+
 	Expectations map[string]Expectation // by channel
 
 	// Only a running broker knows Tasks and Disk, so Read leaves them empty.
@@ -40,7 +42,7 @@ type State struct {
 // Read reads the state of a database. With partial, it reads only the head of each queue instead of counting all
 // messages.
 func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error) {
-	var errs [11]error
+	var errs [12]error
 	s := State{Partial: partial}
 	backlogs := q.Backlogs
 	if partial {
@@ -63,6 +65,7 @@ func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error)
 	s.Progress, errs[8] = ReadProgress(ctx, q, s.Queues)
 	s.ExpiredRuns, errs[9] = q.ExpiredRuns(ctx)
 	s.Expectations, errs[10] = ReadExpectations(ctx, q)
+	s.Blocked, errs[11] = ReadBlocked(ctx, q, s.Schedules, s.Status.Now)
 	if err := cmp.Or(errs[:]...); err != nil {
 		return nil, err
 	}

@@ -1,10 +1,13 @@
 package alerts
 
 import (
+	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
+	"leat/api"
 	"leat/eventstore/literal"
 	"leat/queries"
 )
@@ -34,6 +37,19 @@ func partlyFailingQueues(s *State) (found []finding) {
 	return found
 }
 
+// Unsuccessful describes the queues whose attempts fail while none succeeds, but that have no alert for it. They are not well,
+// although the failures may end by themselves.
+func (s *State) Unsuccessful() (found []api.Finding) {
+	aboutFailures := func(alert string) bool { return alert == "LeatAttemptsFail" || alert == "LeatMessagesKeepFailing" }
+	for _, b := range s.Queues {
+		if p := s.Progress[b.Queue]; p.Unsuccessful > 0 && !p.isFailing() && !slices.ContainsFunc(s.Expectations[b.Queue].Alerts, aboutFailures) {
+			detail := fmt.Sprintf("queue %s is retrying %s, and no attempt is succeeding", b.Queue, s.formatMessageCount(p.Unsuccessful, "failed message"))
+			found = append(found, api.Finding{Labels: queueLabels(&b), Detail: detail, Fix: failuresFix(&b)})
+		}
+	}
+	return found
+}
+
 // formatFailing counts failures where it cannot tell how often the same message has come back.
 func (s *State) formatFailing(b *queries.Backlog, p *Progress) string {
 	if b.ForwardsDead && !p.Looping {
@@ -54,7 +70,7 @@ func failuresFix(b *queries.Backlog) string {
 	if b.ForwardsDead && b.Retrying == 0 {
 		return shellCommand("failures", b.Queue) + " -- fix the cause. The queue forwards its dead letters: a retry loop brings them back by itself, and an error queue keeps them"
 	}
-	if b.FailedWaiting+b.FailedInFlight == 0 {
+	if retried(b) == 0 {
 		return shellCommand("dead-letters count", b.Queue) + " -- fix the cause, then recover the dead letters"
 	}
 	return shellCommand("failures", b.Queue) + " -- fix the cause, then end the backoff with " + shellCommand("retry", b.Queue)
@@ -168,6 +184,44 @@ func expiredSchedules(s *State) (found []finding) {
 				labels: map[string]string{"schedule": schedule.Name, "queue": queue},
 				detail: fmt.Sprintf("a run of schedule %s has expired in queue %s, and none has succeeded since", schedule.Name, queue),
 				fix:    shellCommand("consumers", queue) + " -- start or repair a consumer. If the run is still wanted, repeat it with " + shellCommand("schedule run", schedule.Name),
+			})
+		}
+	}
+	return found
+}
+
+// ReadBlocked returns, by schedule, how long it has skipped its runs behind a failing one. That reads the history of the run, so it
+// leaves out the schedules that have not skipped for long enough to raise the alert.
+func ReadBlocked(ctx context.Context, q *queries.Queries, schedules []queries.Schedule, now time.Time) (_ map[string]time.Duration, err error) {
+	blocked := map[string]time.Duration{}
+	for _, s := range schedules {
+		if s.SkippedSince == nil || now.Sub(*s.SkippedSince) <= noProgressThreshold {
+			continue
+		}
+		if blocked[s.Name], err = q.BlockedFor(ctx, &s, now); err != nil {
+			return nil, err
+		}
+	}
+	return blocked, nil
+}
+
+// BlockedIn returns the queue of the failing run that blocks a schedule, or "".
+func (s *State) BlockedIn(schedule *queries.Schedule) string {
+	if s.Blocked[schedule.Name] == 0 {
+		return ""
+	}
+	return schedule.Channel
+}
+
+func blockedSchedules(s *State) (found []finding) {
+	for _, schedule := range s.Schedules {
+		if d := s.Blocked[schedule.Name]; d > noProgressThreshold {
+			run := schedule.SkippedFor.String()
+			found = append(found, finding{
+				map[string]string{"schedule": schedule.Name, "queue": schedule.Channel}, d.Seconds(),
+				fmt.Sprintf("schedule %s has skipped its runs for at least %s, because message %s keeps failing in queue %s", schedule.Name, formatDuration(d), run, schedule.Channel),
+				shellCommand("trace", run) + " -- fix the cause, then end the backoff with " + shellCommand("retry", schedule.Channel) +
+					". To give the run up instead: " + shellCommand("cancel", schedule.Channel, run),
 			})
 		}
 	}

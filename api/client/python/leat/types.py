@@ -1760,6 +1760,8 @@ class Overview(TypedDict):
     """findings that raise no alert, because expectedAlerts or expectedWait declares them normal"""
     expectedErrorQueues: NotRequired[list[ErrorQueue]]
     """the error queues that errorQueues leaves out, because their failures are expected"""
+    failingQueues: NotRequired[list[str]]
+    """all queues whose attempts fail while none succeeds, whether the retries are delayed, due or in flight; without those that have an alert for it, or expect one"""
     inFlight: int
     lags: list[ReaderLag]
     """up to 10 replication points and mirrors that are behind, the oldest unread message first"""

@@ -82,8 +82,15 @@ function Calm({ of, troubled, examination, pauses, failed, asOf }: VerdictProps 
   const failing = expecting(of, 'LeatAttemptsFail', 'LeatMessagesKeepFailing')
   const excused = (of.alertBacklogs ?? []).filter(({ queue }) => failing.has(queue))
   const retrying = excused.reduce((rest, b) => rest - (b.retrying ?? 0), of.retrying)
-  if (pauses + troubled.length + retrying > 0) {
-    return <Note>No alert is firing. {retrying > 0 && `${many(retrying, 'message waits', 'messages wait')} for a retry.`}</Note>
+  const [first, ...more] = of.failingQueues ?? []
+  if (first || pauses + troubled.length + retrying > 0) {
+    return (
+      <Note>
+        No alert is firing. {retrying > 0 && `${many(retrying, 'message waits', 'messages wait')} for a retry. `}
+        {first &&
+          `Attempts fail and none succeeds in ${first}${more.length > 0 ? ` and ${many(more.length, 'other queue')}` : ''}.`}
+      </Note>
+    )
   }
   return <Note kind="good">All is well.</Note>
 }

@@ -22,6 +22,7 @@ const scopes: Record<string, string> = {
   LeatPointStopped: 'any point of this stream',
   LeatReaderLostMessages: 'any point of this stream',
   LeatScheduleExpired: 'any schedule of this queue',
+  LeatScheduleBlocked: 'any schedule of this queue',
 }
 
 const alertsFor = (alert: string) => [alert, ...(companions[alert] ?? [])]

@@ -19,6 +19,8 @@ const toPoint = (stream: string, { point }: Labels) => pointPath(stream, point)
 
 export const toSettings = (channel: string) => address(channelPath(channel), { query: { tab: 'settings' } })
 
+const toSchedule = (_: string, { schedule }: Labels) => address('/schedules', { query: { search: schedule } })
+
 const toDeadLetters = (channel: string) => address('/dead-letters', { query: { channel } })
 
 const withError = (problem: string, queue?: Schemas['Backlog']) => (queue?.error ? `${problem}: ${gist(queue.error)}` : problem)
@@ -71,10 +73,15 @@ const wordings: Record<string, Wording> = {
     action: 'Check readers',
     path: toPoint,
   },
+  LeatScheduleBlocked: {
+    problem: (seconds, { schedule }) => `A failing run has blocked ${schedule} for ${span(seconds)}`,
+    action: 'Review the schedule',
+    path: toSchedule,
+  },
   LeatScheduleExpired: {
     problem: (_, { schedule }) => `A run of ${schedule} has expired`,
     action: 'Review the schedule',
-    path: (_, { schedule }) => address('/schedules', { query: { search: schedule } }),
+    path: toSchedule,
   },
   LeatCircuitOpen: {
     problem: (n) => many(n, 'open circuit'),

@@ -46,6 +46,7 @@ var healthyWorkloads = []workload{
 	}},
 	{channel: "tomorrow", act: func(a actor) { a.publish(5, `,"delay":"24h"`) }},
 	{channel: "long-jobs", flags: "--lease 1h", act: func(a actor) { a.take(2) }},
+	{channel: "slow-run", flags: "--lease 1h", act: func(a actor) { a.skipBehindARun(func(string) {}) }},
 	{channel: "delays", flags: "--dead-letter-expired --dead-letter-to sink --dead-letter-keep=false", act: func(a actor) { a.publish(5, `,"ttl":"1ms"`) }},
 	{channel: "filters", flags: "--kind exchange --type topic", act: func(a actor) {
 		a.Leat("link", "declare", a.channel, "history", "--pattern", "wanted")
@@ -87,6 +88,10 @@ var troubledWorkloads = []workload{
 		a.publish(1, `,"routingKey":"wanted"`)
 		a.runSchedule("misspelt")
 	}, []string{"LeatScheduleMissed map[schedule:nightly]"}},
+	{"bad-run", longBackoff, func(a actor) {
+		a.skipBehindARun(func(receipt string) { a.Sendf("POST /v1/queues/"+a.channel+"/nack", `{"receipts":[%q]}`, receipt) })
+		a.succeed(20)
+	}, []string{"LeatScheduleBlocked map[queue:bad-run schedule:bad-run]"}},
 	{"backup", "--message-ttl 1ms", func(a actor) {
 		if a.earlier {
 			a.runSchedule("backup")
@@ -178,6 +183,27 @@ func (a actor) publish(n int, fields string) {
 func (a actor) runSchedule(key string) {
 	a.Leat("schedule", "declare", a.channel, "1", "--cron", "0 3 * * *", "--to", a.channel, "--key", key)
 	a.Leat("schedule", "run", a.channel)
+}
+
+// skipBehindARun gives a regular run to handle. Its schedule has then been skipping for seven minutes.
+func (a actor) skipBehindARun(handle func(receipt string)) {
+	if !a.earlier {
+		return
+	}
+	a.Leat("schedule", "declare", a.channel, "1", "--cron", "0 3 29 2 *", "--to", a.channel, "--overlap", "skip")
+	makeDue := func() {
+		a.SQL(`update leat.schedules set next_at = now() where name = '` + a.channel + `'`)
+		require.Eventually(a.t, func() bool {
+			return a.SQL(`select count(*) from leat.schedules where next_at <= now()`) == "0"
+		}, clitest.Timeout, 100*time.Millisecond)
+	}
+	makeDue()
+	handle(clitest.Value[api.PollResult](a.Process, "poll", a.channel).Deliveries[0].Receipt)
+	makeDue()
+	a.SQL(fmt.Sprintf(`set session_replication_role = replica;
+		update leat.schedules set skipped_since = skipped_since - interval '7 minutes' where name = '%[1]s';
+		update leat.events set at = at - interval '7 minutes'
+		where kind = 'message.retried' and channel_id = (select id from leat.channels where name = '%[1]s')`, a.channel))
 }
 
 // take publishes and receives messages, and returns their receipts as JSON.
