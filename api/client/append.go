@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -37,7 +36,7 @@ func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int6
 		return api.PublishResult{}, err
 	}
 	body := api.PublishRequest{Messages: append([]api.Message{}, c.withCauses(ctx, messages)...), ExpectedVersions: others}
-	id := rand.Text()
+	id := newDedupID()
 	for i := range body.Messages {
 		m := &body.Messages[i]
 		m.RoutingKey = key
@@ -112,8 +111,8 @@ type UpdateConfig struct {
 	// AllowTrimmed lets the update proceed even if retention or an erasure has removed part of the key's history.
 	AllowTrimmed bool
 	// DedupID is an idempotency key for the whole update, and replaces the dedup IDs of its messages. Repeating the
-	// update within the stream's dedupWindow returns the first result, marked as Duplicate, without running the
-	// callback again.
+	// update returns the first result, marked as Duplicate, without running the callback again. That holds for as long
+	// as the stream keeps the events.
 	DedupID string
 
 	clone func(any) any

@@ -52,10 +52,16 @@ func (c PublisherConfig) withDefaults() PublisherConfig {
 	return c
 }
 
+// generatedIDPrefix marks a dedup ID that serves only the retries of one call, so that the broker forgets it after the
+// channel's dedupWindow. It keeps other IDs for their cause, or for their key in a versioned stream.
+const generatedIDPrefix = "leat:"
+
+func newDedupID() string { return generatedIDPrefix + rand.Text() }
+
 // identify gives a message without a dedup ID a new one.
 func (c PublisherConfig) identify(m *api.Message) {
 	if m.DedupID == "" && !c.NoDedupIDs {
-		m.DedupID = rand.Text()
+		m.DedupID = newDedupID()
 	}
 }
 

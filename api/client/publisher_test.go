@@ -234,6 +234,7 @@ func TestGeneratedDedupIDs(t *testing.T) {
 	attempts := map[string]int{}
 	for id := range sent {
 		attempts[id]++
+		require.Regexp(t, `^(|own|leat:.+)$`, id)
 	}
 	require.Equal(t, [2]int{2, 1}, [2]int{attempts["own"], attempts[""]})
 	require.ElementsMatch(t, []int{2, 2, 2, 2, 2, 1}, slices.Collect(maps.Values(attempts)))

@@ -3,7 +3,6 @@ package client
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"net/http"
 	"net/url"
@@ -111,7 +110,7 @@ func (c *Client) RetryNow(ctx context.Context, queue string, r api.RetryNowReque
 // A message without a DedupID gets one, and if the response is lost, Replace repeats the request for up to a minute. Only after
 // an *UnansweredError is the outcome unknown.
 func (c *Client) Replace(ctx context.Context, queue string, message api.Message) (api.Published, error) {
-	message.DedupID = cmp.Or(message.DedupID, rand.Text())
+	message.DedupID = cmp.Or(message.DedupID, newDedupID())
 	t := api.Transaction{
 		Cancel:  []api.TransactionCancel{{Queue: queue, RoutingKey: message.RoutingKey}},
 		Publish: []api.TransactionPublish{{Channel: queue, PublishRequest: api.PublishRequest{Messages: []api.Message{message}}}},

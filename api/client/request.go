@@ -33,7 +33,8 @@ type RequestConfig struct {
 }
 
 // Request publishes a message and waits for its Reply. After the timeout, the error is
-// context.DeadlineExceeded, and the request may or may not have been handled.
+// context.DeadlineExceeded, and the request may or may not have been handled. A message with a DedupID of its own
+// is sent only once, so a repeated call gets no reply.
 func (c *Client) Request(ctx context.Context, channel string, m api.Message, config RequestConfig) (api.Delivery, error) {
 	ctx, cancel := context.WithTimeout(ctx, positiveOr(config.Timeout, 30*time.Second))
 	defer cancel()
@@ -44,7 +45,7 @@ func (c *Client) Request(ctx context.Context, channel string, m api.Message, con
 	if m.Headers, err = withHeaders(m.Headers, map[string]string{replyToHeader: queue, correlationHeader: id}); err != nil {
 		return api.Delivery{}, err
 	}
-	m.DedupID = cmp.Or(m.DedupID, id)
+	m.DedupID = cmp.Or(m.DedupID, newDedupID())
 	if m.TTL == 0 && m.ExpiresAt == nil {
 		m.TTL = api.Duration(max(time.Until(deadline), time.Millisecond))
 	}
@@ -104,7 +105,7 @@ func (c *Client) Reply(ctx context.Context, request api.Delivery, m api.Message)
 		return errors.New("reply: the message is not a request: it lacks the header reply-to or correlation-id")
 	}
 	m.RoutingKey = id
-	m.DedupID = id
+	m.DedupID = generatedIDPrefix + id
 	m.TTL = api.Duration(replyTTL)
 	if err := validateMessage(&m); err != nil {
 		return err

@@ -19,7 +19,7 @@ from leat._history import key_of
 from leat._message import BatchHandler, Handler, Message, dumps
 from leat._payload import encode
 from leat._projection import Projection
-from leat._publisher import Publication, TaskPublisher
+from leat._publisher import GENERATED, Publication, TaskPublisher, new_dedup_id
 from leat._reader import Work
 from leat._requests import CORRELATION, REPLY_TO, REPLY_TTL, await_reply, persist
 from leat._signals import readers
@@ -234,7 +234,7 @@ class AsyncClient(EventStore, DeadLetters):
             "deliverAt": moment("deliver_at", deliver_at),
             "ttl": duration("ttl", ttl),
             "expiresAt": moment("expires_at", expires_at),
-            "dedupId": uuid.uuid4().hex if dedup_id is None else dedup_id,
+            "dedupId": new_dedup_id() if dedup_id is None else dedup_id,
             "causedBy": causes,
         }
         return used(message) | encode(payload, content_type, headers)
@@ -364,7 +364,7 @@ class AsyncClient(EventStore, DeadLetters):
                 queue,
                 payload,
                 key=id,
-                dedup_id=id,
+                dedup_id=GENERATED + id,
                 ttl=REPLY_TTL,
                 headers=headers,
                 content_type=content_type,

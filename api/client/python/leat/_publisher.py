@@ -4,6 +4,7 @@ import asyncio
 import dataclasses
 import logging
 import time
+import uuid
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
@@ -24,6 +25,12 @@ RETRY_FOR = 60.0
 BLOCKING = ("queue_full", "busy")
 """error codes that may affect only some routing keys"""
 TEMPORARY = (*BLOCKING, "views_rebuilding", "database_unavailable", "shutting_down", "overloaded", "disk_low")
+GENERATED = "leat:"
+"""marks a dedupId that serves only the retries of one call, so that the broker forgets it after the dedupWindow"""
+
+
+def new_dedup_id() -> str:
+    return GENERATED + uuid.uuid4().hex
 
 
 @dataclasses.dataclass(eq=False, slots=True)

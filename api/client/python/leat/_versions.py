@@ -3,7 +3,6 @@ from __future__ import annotations
 import dataclasses
 import random
 import time
-import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, TypeVar
@@ -17,7 +16,7 @@ from leat._history import EventData, Snapshot, decode_event, is_incomplete, key_
 from leat._history import History as History
 from leat._message import Message, dumps, pauses
 from leat._payload import PayloadError, encode
-from leat._publisher import RETRY_FOR
+from leat._publisher import RETRY_FOR, new_dedup_id
 from leat._snapshots import Folding, Snapshots
 from leat._time_limit import TimeLimit
 from leat._tracing import current_span, with_trace
@@ -165,7 +164,7 @@ class EventStore(Transport):
         headers: Mapping[str, Any] | None = None,
         content_type: str | None = None,
     ) -> bytes:
-        name = uuid.uuid4().hex if dedup_id is None else dedup_id
+        name = new_dedup_id() if dedup_id is None else dedup_id
         messages: list[dict[str, Any]] = []
         causes, their_log = causes_of(self, caused_by)
         headers = {**their_log, **(headers or {})}
@@ -240,7 +239,7 @@ class EventStore(Transport):
             copy of its state, which clone makes.
         :param allow_trimmed: decide also if retention or an erasure has removed a part of the history. Otherwise that
             raises history_trimmed.
-        :param dedup_id: names the command, so that it is stored once within the dedupWindow of the stream. Repeating
+        :param dedup_id: names the command, so that it is stored once while the stream keeps its events. Repeating
             it returns the first result, marked as duplicate, without calling decide, except on a cached state.
         :param caused_by: see publish.
         :param cache: gives decide the key's state in History.state, and no messages. If the cache has that state, the

@@ -1298,7 +1298,7 @@ class KeyHeadPage(TypedDict):
 
 class KeyPage(TypedDict):
     appended: NotRequired[list[Published] | None]
-    """with dedupId: the result of that append, if it was stored within the dedupWindow"""
+    """with dedupId: the result of that append, if the stream still knows that id"""
     basis: NotRequired[str]
     """with snapshot: an opaque token to store with a snapshot that is derived from this page and the following ones"""
     beforeGap: NotRequired[bool]
@@ -1531,7 +1531,7 @@ class Message(TypedDict):
     contentType: NotRequired[str]
     """default application/json for payload, and application/octet-stream for payloadBase64"""
     dedupId: NotRequired[str]
-    """idempotency key: a repeated publish is deduplicated; the channel remembers the id for its dedupWindow"""
+    """idempotency key: a repeated publish is deduplicated; the channel remembers the id for its dedupWindow, and unless it begins with leat: also for the causes of the message, and in a versioned stream for its key"""
     delay: NotRequired[str]
     """time from now before which the message is not delivered. A stream accepts neither delay, deliverAt, ttl nor expiresAt"""
     deliverAt: NotRequired[str]
@@ -2033,7 +2033,7 @@ class Policy(TypedDict):
     deadLetterTo: NotRequired[str]
     """channel that gets copies of new dead letters; \"\": no channel"""
     dedupWindow: str
-    """deduplication window: how long the channel remembers a dedupId"""
+    """deduplication window: how long the channel remembers a dedupId, whatever its cause or key"""
     deleteAfter: NotRequired[str]
     """the queue or stream is deleted after this time without use; 0s: never"""
     deliveryRate: NotRequired[float]
@@ -2089,7 +2089,7 @@ class PolicyPatch(TypedDict):
     deadLetterTo: NotRequired[str]
     """channel that gets copies of new dead letters; default \"\": no channel"""
     dedupWindow: NotRequired[str | timedelta]
-    """deduplication window: how long the channel remembers a dedupId; default 10m"""
+    """deduplication window: how long the channel remembers a dedupId, whatever its cause or key; default 10m"""
     deleteAfter: NotRequired[str | timedelta]
     """the queue or stream is deleted after this time without use; default 0s: never"""
     deliveryRate: NotRequired[float]
@@ -2290,7 +2290,7 @@ class Published(TypedDict):
     deadLetteredIn: NotRequired[list[str]]
     """channels of routedTo where the copy became a dead letter at once, because the circuit of its routing key is not closed"""
     duplicate: bool
-    """true: the dedupId was known with the same content, and these are the ids of the first message"""
+    """true: the dedupId was known, and these are the ids of the first message"""
     error: NotRequired[ProblemItem]
     """with partial=true: why this message was not stored"""
     messageId: NotRequired[int]

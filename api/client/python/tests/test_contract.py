@@ -661,6 +661,15 @@ def a_request_gets_its_reply_or_times_out(s: Stage) -> None:
     replies = requester.says(5, "reply", "value")
     assert replies == [[n] for n in requester.said("reply", "n")]
     assert requester.process.wait(30) == 0
+    assert marks_of_dedup_ids(s, s.channel) == marks_of_dedup_ids(s, s.channel + ".replies") == {"leat:"}
+
+
+def marks_of_dedup_ids(s: Stage, channel: str) -> set[str]:
+    """Returns how the dedup ids of a channel's messages begin. The broker keeps those without leat: for longer."""
+    marks = """select distinct left(e.data ->> 'dedupId', 5) from leat.events e
+        join leat.channels c on c.id = e.channel_id where c.name = %s and e.data ? 'dedupId'"""
+    with psycopg.connect(s.database) as connection:
+        return {mark for (mark,) in connection.execute(marks, [channel])}
 
 
 def a_handler_causes_what_it_publishes(s: Stage) -> None:
@@ -695,6 +704,7 @@ def a_handler_causes_what_it_publishes(s: Stage) -> None:
     s.call("DELETE", "channels/{name}")
     s.declare("stream")
     check(True, "subscribe")
+    assert marks_of_dedup_ids(s, s.channel + ".out") == {"leat:"}
 
 
 def a_ledger_is_not_overdrawn(s: Stage) -> None:

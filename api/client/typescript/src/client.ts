@@ -9,7 +9,7 @@ import { stringify } from './json.js'
 import { type ContentOptions, messageJson, type Received, received } from './payload.js'
 import { FailurePolicy, needs, snoozeWarning } from './policy.js'
 import { Projection, type ProjectOptions } from './projection.js'
-import { type Prepared, Publisher, randomId } from './publisher.js'
+import { generatedPrefix, type Prepared, Publisher, randomId } from './publisher.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
 import { checkTimeout, TimeLimit, type TimeLimitOptions } from './time_limit.js'
@@ -195,7 +195,7 @@ export class Client extends EventStore {
     // Accept routingKey, the HTTP API's name, as an alias of the key option. Otherwise it would be silently ignored
     // when untyped code passes it.
     const { routingKey } = options as { routingKey?: string }
-    const { key = routingKey, dedupId = `${this.id}-${++this.published}`, timeout, signal, ...others } = options
+    const { key = routingKey, dedupId = `${generatedPrefix}${this.id}-${++this.published}`, timeout, signal, ...others } = options
     const causedBy = causesOf(this, options.causedBy)
     const content = { ...options, headers: withLog(causedBy, withTrace(options.headers)) }
     const json = messageJson(payload, content, { ...others, causedBy, routingKey: key, dedupId: dedupId || undefined })
@@ -274,7 +274,8 @@ export class Client extends EventStore {
     if (!(queue && id && typeof queue === 'string' && typeof id === 'string')) {
       throw new TypeError(`The message is not a request: it lacks the header ${replyToHeader} or ${correlationHeader}.`)
     }
-    await this.publish(queue, payload, { ...options, key: id, dedupId: id, ttl: replyTtl }).catch(ignore('dedup_conflict'))
+    const dedupId = generatedPrefix + id
+    await this.publish(queue, payload, { ...options, key: id, dedupId, ttl: replyTtl }).catch(ignore('dedup_conflict'))
   }
 
   /**

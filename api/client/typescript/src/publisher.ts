@@ -18,6 +18,9 @@ export function randomId(): string {
   return Array.from(crypto.getRandomValues(new Uint32Array(4)), (n) => n.toString(36)).join('')
 }
 
+/** Marks a dedupId that serves only the retries of one call, so that the broker forgets it after the dedupWindow. */
+export const generatedPrefix = 'leat:'
+
 /** Error codes that may affect only some routing keys. */
 const blocking = ['queue_full', 'busy']
 const temporary = [...blocking, 'views_rebuilding', 'database_unavailable', 'shutting_down', 'overloaded', 'disk_low']

@@ -18,7 +18,7 @@ import {
 import { stringify } from './json.js'
 import { pauses, sleep } from './pauses.js'
 import { type ContentOptions, messageJson } from './payload.js'
-import { randomId, retryFor } from './publisher.js'
+import { generatedPrefix, randomId, retryFor } from './publisher.js'
 import { Folding, type Snapshots } from './snapshots.js'
 import { TimeLimit, type TimeLimitOptions } from './time_limit.js'
 import { withTrace } from './tracing.js'
@@ -62,7 +62,7 @@ export interface UpdateOptions<S = unknown> extends Pick<LoadOptions<S>, 'snapsh
   /** Decides also if retention or an erasure has removed a part of the history. Otherwise that throws history_trimmed. */
   allowTrimmed?: boolean
   /**
-   * Names the command, so that it is stored once within the dedupWindow of the stream. Repeating it returns the first result,
+   * Names the command, so that it is stored once while the stream keeps its events. Repeating it returns the first result,
    * marked as duplicate, without calling decide, except on a cached state.
    */
   dedupId?: string
@@ -141,7 +141,7 @@ export class EventStore extends Transport {
 
   /** @internal */
   private async appendBody(key: string, payloads: readonly unknown[], options: AppendOptions): Promise<string> {
-    const { expectedVersion, expectedBasis, expectedVersions, dedupId = randomId() } = options
+    const { expectedVersion, expectedBasis, expectedVersions, dedupId = generatedPrefix + randomId() } = options
     checkKey(key)
     if (!Number.isInteger(expectedVersion)) {
       throw new TypeError('expectedVersion must be an integer') // JSON turns NaN into null, which disables the check
