@@ -19,7 +19,7 @@ type Message struct {
 	DeliverAt     *time.Time      `json:"deliverAt,omitempty" doc:"time before which the message is not delivered; instead of delay"`
 	TTL           Duration        `json:"ttl,omitempty" doc:"time from now after which the message expires; default 0s: never"`
 	ExpiresAt     *time.Time      `json:"expiresAt,omitempty" doc:"time at which the message expires; instead of ttl"`
-	DedupID       string          `json:"dedupId,omitempty" doc:"idempotency key: a repeated publish is deduplicated; the channel remembers the id for its dedupWindow"`
+	DedupID       string          `json:"dedupId,omitempty" doc:"idempotency key: a repeated publish is deduplicated; the channel remembers the id for its dedupWindow, and unless it begins with leat: also for the causes of the message, and in a versioned stream for its key"`
 
 	ExpectedVersion *int64 `json:"expectedVersion,omitempty" minimum:"0" doc:"versioned streams: the version that the routing key must have before this message, 0 for a new key; otherwise the response is version_conflict"`
 	ExpectedBasis   string `json:"expectedBasis,omitempty" doc:"with expectedVersion: the basis of the load that returned that version. The response is also version_conflict if an erasure or a restore has changed the key's history since, or if the basis is of another stream or log"`
@@ -42,7 +42,7 @@ type Published struct {
 	MessageID       domain.MessageID `json:"messageId,omitempty" doc:"absent if there is an error"`
 	OriginMessageID domain.MessageID `json:"originMessageId,omitempty"`
 	Offset          *domain.Offset   `json:"offset,omitempty" doc:"offset of the message in a stream; absent in other channels"`
-	Duplicate       bool             `json:"duplicate" doc:"true: the dedupId was known with the same content, and these are the ids of the first message"`
+	Duplicate       bool             `json:"duplicate" doc:"true: the dedupId was known, and these are the ids of the first message"`
 	DeadLettered    bool             `json:"deadLettered" doc:"true: the message became a dead letter at once, because the circuit of its routing key is not closed"`
 	DeadLetteredIn  []string         `json:"deadLetteredIn,omitempty" nullable:"false" doc:"channels of routedTo where the copy became a dead letter at once, because the circuit of its routing key is not closed"`
 	RoutedTo        []string         `json:"routedTo" nullable:"false" doc:"channels that got a copy through links"`

@@ -307,7 +307,7 @@ type Duration = spec.Duration
 // Fields:
 //
 //	*QueuePolicy
-//	DedupWindow    Duration   // deduplication window: how long the channel remembers a dedupId
+//	DedupWindow    Duration   // deduplication window: how long the channel remembers a dedupId, whatever its cause or key
 //	DeleteAfter    *Duration  // the queue or stream is deleted after this time without use; 0s: never
 //	Audited        bool       // whether non-consuming reads are logged as access.read events; only operators may change this
 //	Retention      *Retention // limits of a stream; the oldest messages that exceed a limit are removed
@@ -332,7 +332,7 @@ type Policy = spec.Policy
 //	Retry             RetryPatch `json:"retry,omitzero" topic:"Failures"`
 //	NonRetryable      *[]string  // error classes that dead-letter a message without a retry
 //	DeadLetterExpired *bool      // whether expired messages become dead letters; default false
-//	DedupWindow       *Duration  // deduplication window: how long the channel remembers a dedupId; default 10m
+//	DedupWindow       *Duration  // deduplication window: how long the channel remembers a dedupId, whatever its cause or key; default 10m
 //	PriorityAgeing    *Duration  // priority ageing: a waiting message gains one priority level per interval; default 0s: never
 //	MaxPriority       *int       // maximum priority in a standard queue; higher ones are capped; default 9
 //	MessageTTL        *Duration  // message TTL, counted from arrival in the queue; an earlier expiry wins; default 0s: never

@@ -20,7 +20,7 @@ type KeyPage struct {
 
 	Basis         string      `json:"basis,omitempty" doc:"with snapshot: an opaque token to store with a snapshot that is derived from this page and the following ones"`
 	SnapshotValid bool        `json:"snapshotValid,omitempty" doc:"with snapshot: true if the messages follow it; otherwise it is outdated, and they begin with the oldest"`
-	Appended      []Published `json:"appended,omitempty" doc:"with dedupId: the result of that append, if it was stored within the dedupWindow"`
+	Appended      []Published `json:"appended,omitempty" doc:"with dedupId: the result of that append, if the stream still knows that id"`
 
 	PartlyErased bool `json:"partlyErased,omitempty" doc:"true if some events of the key were erased, so that its history is incomplete. A key that was erased whole begins anew. With snapshot, this covers all versions, and otherwise those of the page"`
 

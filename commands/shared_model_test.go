@@ -232,7 +232,7 @@ func (l *pathLab) randomMessage() groupMessage {
 		actor:       l.oneOf("", "ann", "ann/1", "bob"),
 		headers:     l.oneOf("", "", `{}`, `{"z": 1e3, "a": "é"}`),
 		contentType: l.oneOf("", "application/json", "text/plain"),
-		dedupID:     l.oneOf("", fmt.Sprint("id", l.r.Uint64())),
+		dedupID:     l.oneOf("", fmt.Sprint(l.oneOf("id", "leat:"), l.r.Uint64())),
 		cause:       l.r.Int64N(2) * l.began,
 	}
 	switch odds := l.r.IntN(200); {
@@ -242,8 +242,10 @@ func (l *pathLab) randomMessage() groupMessage {
 		m.headers = `{"leat-recall": 1, "a": 2}`
 	case odds < 7:
 		m.dedupID = "same1" // with other content
-	case odds < 35:
-		return groupMessage{key: "a", payload: "same", actor: "ann", dedupID: l.oneOf("same1", "same2")}
+	case odds < 9:
+		m.dedupID, m.headers = "abroad", `{"leat-foreign-causes": "17@0123456789abcdef"}`
+	case odds < 37:
+		return groupMessage{key: "a", payload: "same", actor: "ann", dedupID: l.oneOf("same1", "same2"), cause: m.cause}
 	}
 	return m
 }
@@ -323,6 +325,8 @@ const labStateSQL = `select jsonb_strip_nulls(entry)::text from (
 	union all (select to_jsonb(r) from leat.queue_runs r where channel_id >= $2 order by channel_id, first_id)
 	union all (select to_jsonb(u) from leat.unplaced u where channel_id >= $2 order by channel_id, first_id)
 	union all (select to_jsonb(d) from leat.dedup d where channel_id >= $2 order by channel_id, dedup_id)
+	union all (select jsonb_build_array(l.message_id, l.answer) from leat.lasting_dedup l join leat.events e on e.position = l.message_id
+		where e.position > $1 order by e.channel_id, e.position)
 	union all (select to_jsonb(h) from leat.stream_heads h where channel_id >= $2 order by channel_id)
 	union all (select to_jsonb(k) from leat.stream_keys k where channel_id >= $2 order by channel_id, routing_key, version)
 	union all (select jsonb_build_array(channel_id, sum(messages), sum(bytes)) from leat.queue_sizes where channel_id >= $2 group by channel_id order by channel_id)

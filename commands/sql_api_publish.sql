@@ -103,6 +103,7 @@ language plpgsql as $$ -- no SET clause: inherits the planner settings and searc
 declare
     conflict            integer;
     open_circuit_queues text;
+    altered             bigint[];
 begin
     if w.statuses is null and w.dead is null then
         return w.ids;
@@ -136,6 +137,12 @@ begin
                 case when cardinality(w.ids) > 1 then format('message %s: ', conflict) else '' end, w.ids[conflict + 1]
                 using errcode = 'LE006', column = 'dedupId', constraint = conflict;
         end if;
+    end if;
+    altered := array(select m.id from unnest(w.ids, w.notes) m (id, note) where m.note::jsonb @> '[{"otherContent": true}]');
+    if altered <> '{}' then
+        raise warning 'Duplicates with other content were not stored in %: % in all, the first of them a duplicate of message %.',
+            channel, cardinality(altered), altered[1]
+            using hint = 'A dedup_id holds for its cause. If the handler publishes several messages, give each its own.';
     end if;
     select string_agg(distinct coalesce(d.name, channel), ', ') into open_circuit_queues
     from (

@@ -44,6 +44,8 @@ func sqlLoops() []sqlLoop {
 	return []sqlLoop{
 		{name: "no limit", setup: queue(""), body: `perform leat.publish('q', 'x', dedup_id => n::text),
 			leat.log_id(), leat.settled_position(), leat.make_partitions();`},
+		{name: "lasting IDs", setup: queue("") + exchange + `select leat.declare_link('x', 'q', 'exact', '')`, body: `id := leat.publish('x', 'x');
+			perform leat.publish('q', 'x', dedup_id => n::text, caused_by => array[id, id + 1]) from generate_series(1, 2);`},
 		{name: "limit", setup: queue(roomy), body: publish},
 		{name: "savepoints", setup: queue(roomy), body: `begin ` + publish + ` perform 1 / (n % 2); exception when division_by_zero then null; end;`},
 		{

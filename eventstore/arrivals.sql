@@ -4,8 +4,8 @@
 -- position of the message.routed event that made a copy.
 --
 -- Below the log's begin, the search for a copy's event soon gives up, because retention may have dropped it. retained says that it
--- cannot have: the messages are in a queue, or are ancestors of such messages.
-create function leat_core.arrivals(channel integer, ids bigint[], retained boolean default false)
+-- cannot have: the messages are in a queue, or are ancestors of such messages. farthest limits the search in any case.
+create function leat_core.arrivals(channel integer, ids bigint[], retained boolean default false, farthest bigint default null)
 returns table (id bigint, origin bigint, key text, headers jsonb, priority smallint, "position" bigint, at timestamptz, bytes integer,
     channel_id integer, parent bigint, failed boolean, routed bigint, due_at timestamptz, expires_at timestamptz)
 language plpgsql stable rows 1000 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
@@ -40,7 +40,7 @@ begin
 
     -- A copy's event follows its id, nearly always closely. So search further only for the copies that are still missing.
     foreach search_distance in array '{64, 4096, 16384, 65536, 262144, 1048576, 10000000}'::bigint[] loop
-        exit when copies = '{}';
+        exit when copies = '{}' or search_distance > farthest;
         batches := array(
             select e
             from unnest((select range_agg(int8range(c.id, c.id + search_distance)) from unnest(copies) c (id))) r (range)

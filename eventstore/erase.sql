@@ -5,7 +5,7 @@
 -- so the function has the owner's rights.
 --
 -- Hash chain seals from earlier releases cover unsalted digests of payloads and headers. The event records those
--- digests, so that the seals still verify.
+-- digests, so that the seals still verify. It also records the pseudonyms of the lasting dedup ids that the edits remove.
 create function leat_core.erase_contents(ids bigint[], actor text, reason text, edits jsonb default null) returns bigint
 language plpgsql security definer set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 #variable_conflict use_column
@@ -24,6 +24,9 @@ begin
                 || case when bool_or(e.unsalted) then jsonb_build_object(
                     'payloads', jsonb_agg(case when e.unsalted then encode(sha256(e.payload), 'hex') end order by e.position),
                     'headers', jsonb_agg(case when e.unsalted then encode(sha256(convert_to(e.headers::text, 'UTF8')), 'hex') end order by e.position))
+                else '{}' end
+                || case when edits is not null and bool_or(e.data ? 'dedupScopes') then jsonb_build_object(
+                    'dedupPseudonyms', jsonb_agg(leat_core.lasting_pseudonyms(e.channel_id, e.routing_key, e.data) order by e.position))
                 else '{}' end as gone,
             row_number() over (order by e.channel_id, e.chunk) = count(*) over () as last
         from (

@@ -237,6 +237,9 @@ select leat_core.prune_history(50000, nullif($1::interval, '0'))`
 const pruneCausesSQL = `-- eventstore.pruneCauses
 select leat_core.prune_causes($1, 50000)`
 
+const pruneLastingIDsSQL = `-- eventstore.pruneLastingIDs
+select leat_core.prune_lasting($1, 50000)`
+
 // pruneHistory deletes or rolls up the data derived from dropped events. It runs once each time that the log's beginning moves,
 // even if another process dropped the events.
 func (s *Store) pruneHistory(ctx context.Context, statsAge time.Duration) error {
@@ -246,8 +249,10 @@ func (s *Store) pruneHistory(ctx context.Context, statsAge time.Duration) error 
 	for more := due; more && err == nil; {
 		err = s.pool.QueryRow(ctx, pruneHistorySQL, statsAge).Scan(&more)
 	}
-	for after := new(int64); due && after != nil && err == nil; {
-		err = s.pool.QueryRow(ctx, pruneCausesSQL, *after).Scan(&after)
+	for _, prune := range []string{pruneCausesSQL, pruneLastingIDsSQL} {
+		for after := new(int64); due && after != nil && err == nil; {
+			err = s.pool.QueryRow(ctx, prune, *after).Scan(&after)
+		}
 	}
 	if err != nil {
 		return fmt.Errorf("remove the statistics of dropped events: %w", FromPg(err))

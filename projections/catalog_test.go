@@ -59,6 +59,8 @@ func TestG1TheLogWins(t *testing.T) {
 		"links": `delete from leat.links`,
 		"users": `delete from leat.users; insert into leat.users (name, role) values ('stray', 'admin')`,
 		"dedup": `update leat.dedup set dedup_id = dedup_id || 'x'`,
+
+		"lasting_dedup": `truncate leat.lasting_dedup`,
 	}, {
 		"channels": `update leat.channels set deleted_at = now() where name = 'f1'`,
 		"attempts": `update leat.queue_runs set deliveries = 3; select leat_core.checkpoint(0)`,

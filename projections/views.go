@@ -65,6 +65,8 @@ select * from leat_core.verify_catalog() where not $1
 union all
 select * from leat_core.verify_dedup() where not $1
 union all
+select * from leat_core.verify_lasting()
+union all
 select * from leat_core.verify_lanes()
 union all
 select 0, 0, null, jsonb_build_object('move', f.fault || ': ' || f.fix) from leat_core.move_faults() f
@@ -161,7 +163,7 @@ where v.log ? 'target_id'`
 	restoreKeysSQL = `-- projections.restoreKeys
 select leat_core.rebuild_keys()`
 	restoreDedupSQL = `-- projections.restoreDedup
-select leat_core.rebuild_dedup()`
+select leat_core.rebuild_lasting(), leat_core.rebuild_dedup()`
 	checkCheckpointSQL = `-- projections.checkCheckpoint
 select leat_core.drop_wrong_checkpoint()`
 	markViewsLostSQL = `-- projections.markViewsLost

@@ -26,7 +26,7 @@ type Channel struct {
 	Jitter              float64       // fraction of the backoff that is random, from 0 to 1
 	NonRetryable        []string      // error classes that dead-letter a message without a retry
 	DeadLetterExpired   bool          // whether expired messages become dead letters
-	DedupWindow         time.Duration // deduplication window: how long the channel remembers a dedupId
+	DedupWindow         time.Duration // deduplication window: how long the channel remembers a dedupId, whatever its cause or key
 	PriorityAgeing      time.Duration // priority ageing: a waiting message gains one priority level per interval; 0s: never
 	MaxPriority         int           // maximum priority in a standard queue; higher ones are capped
 	MessageTTL          time.Duration // message TTL, counted from arrival in the queue; an earlier expiry wins; 0s: never

@@ -92,7 +92,8 @@ func TestEveryReaderGetsTheCauses(t *testing.T) {
 		require.Equal(t, want, d.CausedBy)
 	}
 	require.Nil(t, deliveries[5].CausedBy)
-	require.JSONEq(t, fmt.Sprintf(`{"dedupId": "d", "causedBy": [%d, %d], "priority": 1}`, a, b), s.sql(`select data from leat.events where priority = 5`))
+	require.JSONEq(t, fmt.Sprintf(`{"dedupId": "d", "dedupScopes": ["%d", "%d"], "causedBy": [%[1]d, %[2]d], "priority": 1}`, a, b),
+		s.sql(`select data from leat.events where priority = 5`))
 
 	again := read[api.PublishResult](s.must(201, "POST", "/v1/channels/s/messages", `{"messages":[{"payload":1,"routingKey":"k","dedupId":"d"}]}`))
 	require.True(t, again.Messages[0].Duplicate, "causes are not compared")

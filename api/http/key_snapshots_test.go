@@ -205,5 +205,6 @@ func TestLookupOfAnAppend(t *testing.T) {
 	require.Equal(t, want, lookup("ann?dedupId=c"), "an erasure does not let the command run again")
 	_, err := s.pool.Exec(t.Context(), `update leat.dedup set expires_at = clock_timestamp()`)
 	require.NoError(t, err)
-	require.Empty(t, lookup("ann?dedupId=c"))
+	require.Equal(t, want, lookup("ann?dedupId=c"), "nor does the end of the dedup window")
+	require.Empty(t, lookup("bob?dedupId=c"))
 }

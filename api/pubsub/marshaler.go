@@ -38,7 +38,8 @@ type DefaultMarshaler struct {
 	ContentType string
 	// Deduplicate uses the UUID as dedupId. Then the application can safely repeat a Publish
 	// that has failed. Within the channel's dedupWindow, a topic accepts each UUID only
-	// once, unless PoisonQueue or the requeuer has changed the metadata. Default: false.
+	// once, unless PoisonQueue or the requeuer has changed the metadata. With the publisher's
+	// AutoCause, that also holds for a handler's later retries. Default: false.
 	Deduplicate bool
 }
 

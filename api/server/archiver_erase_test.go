@@ -92,7 +92,7 @@ func TestArchiverErasesEffects(t *testing.T) {
 			data = append(data, *shown)
 		}
 	}
-	require.Equal(t, []string{`{"causedBy": [` + order.String() + `]}`}, data)
+	require.Equal(t, []string{`{"causedBy": [` + order.String() + `], "dedupScopes": ["` + order.String() + `"]}`}, data)
 
 	// No file's index contains the key any more, so a search for it opens no file.
 	files, err := filepath.Glob(filepath.Join(dir, "*.zst"))

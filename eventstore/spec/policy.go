@@ -14,7 +14,7 @@ type PolicyPatch struct {
 	Retry             RetryPatch `json:"retry,omitzero" topic:"Failures"`
 	NonRetryable      *[]string  `json:"nonRetryable,omitempty" topic:"Failures" rule:"classes" nullable:"false" doc:"error classes that dead-letter a message without a retry"`
 	DeadLetterExpired *bool      `json:"deadLetterExpired,omitempty" topic:"Dead letters" doc:"whether expired messages become dead letters; default false"`
-	DedupWindow       *Duration  `json:"dedupWindow,omitempty" topic:"Publishing" for:"queue,stream,exchange" doc:"deduplication window: how long the channel remembers a dedupId; default 10m"`
+	DedupWindow       *Duration  `json:"dedupWindow,omitempty" topic:"Publishing" for:"queue,stream,exchange" doc:"deduplication window: how long the channel remembers a dedupId, whatever its cause or key; default 10m"`
 	PriorityAgeing    *Duration  `json:"priorityAgeing,omitempty" topic:"Delivery" doc:"priority ageing: a waiting message gains one priority level per interval; default 0s: never"`
 	MaxPriority       *int       `json:"maxPriority,omitempty" topic:"Delivery" minimum:"0" maximum:"255" doc:"maximum priority in a standard queue; higher ones are capped; default 9"`
 	MessageTTL        *Duration  `json:"messageTtl,omitempty" topic:"Delivery" doc:"message TTL, counted from arrival in the queue; an earlier expiry wins; default 0s: never"`

@@ -5,7 +5,7 @@ package spec
 // Policy says how a channel treats its messages.
 type Policy struct {
 	*QueuePolicy
-	DedupWindow    Duration   `json:"dedupWindow" doc:"deduplication window: how long the channel remembers a dedupId"`
+	DedupWindow    Duration   `json:"dedupWindow" doc:"deduplication window: how long the channel remembers a dedupId, whatever its cause or key"`
 	DeleteAfter    *Duration  `json:"deleteAfter,omitempty" doc:"the queue or stream is deleted after this time without use; 0s: never"`
 	Audited        bool       `json:"audited" doc:"whether non-consuming reads are logged as access.read events; only operators may change this"`
 	Retention      *Retention `json:"retention,omitempty" doc:"limits of a stream; the oldest messages that exceed a limit are removed"`

@@ -18,7 +18,7 @@ import (
 var (
 	// Tables that grow with traffic. The test checks that they shrink again.
 	shrinking = strings.Fields(`channel_flows channel_minutes checkpoint_runs circuits closed_partitions consumer_activity dedup events failing_keys
-		key_pages lanes message_causes pending_messages queue_runs republishes snapshot_chunks snapshots stream_spans`)
+		key_pages lanes lasting_dedup message_causes pending_messages queue_runs republishes snapshot_chunks snapshots stream_spans`)
 
 	// Tables with a fixed number of rows, either in total or per existing object. A row of key_spans is deleted along
 	// with its key_pages.
@@ -47,7 +47,7 @@ var (
 // trafficSQL generates traffic whose keys, consumers and minutes never recur, so it leaves rows that have to be pruned.
 const trafficSQL = `
 select leat.publish(c, 'x', '%[1]d/' || n, dedup_id => '%[1]d/' || n) from generate_series(1, 20) n, unnest('{q,s}'::text[]) c;
-select leat.publish('s', 'x', caused_by => array[leat.publish('s', 'x')]);
+select leat.publish('s', 'x', dedup_id => 'effect', caused_by => array[leat.publish('s', 'x')]);
 select leat.nack('q', array(select p.receipt from leat.poll('q', 1, consumer => 'c%[1]d/' || n) p), 'deadLetter') from generate_series(1, 20) n;
 select leat_core.begin_republish(leat_core.plan_republish('s', 'q', null, null, null, null, null, null, null, 0, 'test'), 'test');
 update leat.republishes set finished = true`

@@ -1,4 +1,5 @@
--- Idempotent publishing. These helpers of leat_core.write_messages inherit its search path and planner settings.
+-- Idempotent publishing within the dedup window; dedup_lasting.sql has the ids that outlast it. These helpers of
+-- leat_core.write_messages inherit its search path and planner settings.
 
 -- Stores the dedup ids of new messages. If two transactions store the same id at once, the unique
 -- index makes one wait, and its message is the duplicate. A duplicate gets the id of the first
@@ -173,11 +174,13 @@ end
 $$;
 
 -- Records which new messages were dead-lettered on arrival, and fills in each duplicate's result from that of its
--- original.
-create function leat_core.answer_duplicates(inout w leat.written, channel integer, targets leat.channels[], dedup_ids text[])
+-- original. The results of the messages in altered get the further element {"otherContent": true}.
+create function leat_core.answer_duplicates(inout w leat.written, channel integer, targets leat.channels[], dedup_ids text[], altered integer[])
 language plpgsql as $$
 declare
     answers jsonb[];
+    notes   text[];
+    i       integer;
 begin
     if w.dead is not null then
         answers := leat_core.dedup_results(cardinality(w.ids), targets, channel, w.msg_indexes, w.channels, w.dead);
@@ -185,11 +188,17 @@ begin
         set answer = answers[array_position(w.ids, d.message_id)]
         where d.channel_id = channel and d.dedup_id = any (array(select dedup_ids[a.n] from unnest(w.msg_indexes, w.dead) a (n, dead) where a.dead));
     end if;
-    select array_agg(case when m.status = 'duplicate' then (
-            select d.answer::text from leat.dedup d where d.channel_id = channel and d.dedup_id = m.dedup_id) else m.note end),
+    select array_agg(case when m.status = 'duplicate' then coalesce(
+            (select d.answer from leat.dedup d where d.channel_id = channel and d.dedup_id = m.dedup_id and d.message_id = m.id),
+            (select l.answer from leat.lasting_dedup l where l.message_id = m.id limit 1))::text else m.note end),
         array_agg(case when m.status = 'duplicate' then (select e.stream_offset from leat_core.event(m.id) e) else m.place end)
-    into w.notes, w.offsets
+    into notes, w.offsets
     from unnest(w.ids, w.statuses, w.notes, w.offsets, dedup_ids) m (id, status, note, place, dedup_id);
+    foreach i in array coalesce(altered, '{}') loop
+        continue when w.statuses[i] <> 'duplicate';
+        notes[i] := coalesce(notes[i]::jsonb, '[]') || '{"otherContent": true}';
+    end loop;
+    w.notes := notes;
     if w.versions is not null then
         w.versions := array(
             select case when m.status = 'duplicate' then (

@@ -76,6 +76,11 @@ declare
     r           leat.routing;        -- the routes; unset if all messages go to one target that needs no locks
     ids         bigint[];            -- a duplicate has the id of its original
     drawn       bigint[];            -- with dedup ids: the ids as they were drawn
+    foreign_    boolean;             -- a message has causes in another log
+    claimants   integer[];           -- the claims of dedup ids that outlast the window (leat_core.claim_lasting)
+    digests     uuid[];
+    altered     integer[];           -- the late duplicates whose content differs from their original's
+    lapsed      bigint[];            -- the earlier messages whose lasting ids are free again
     statuses    leat.write_status[]; -- null: all messages are stored
     offsets     bigint[];
     data        jsonb[];
@@ -90,8 +95,11 @@ begin
     -- Only a recall may mark a message, so drop the mark from headers that a consumer has forwarded. A correction keeps it.
     if headers is not null and cause is null then
         for n in 1 .. size loop
-            if headers[n] ? 'leat-recall' and (extras[n] ? 'corrects') is not true then
-                headers[n] := nullif(headers[n] - 'leat-recall', '{}');
+            if headers[n] ? 'leat-recall' or headers[n] ? 'leat-foreign-causes' then
+                foreign_ := foreign_ or headers[n] ? 'leat-foreign-causes';
+                if (extras[n] ? 'corrects') is not true then
+                    headers[n] := nullif(headers[n] - 'leat-recall', '{}');
+                end if;
             end if;
         end loop;
     end if;
@@ -162,10 +170,26 @@ begin
             statuses := leat_core.check_producers(entry.producers, size, actors, statuses);
         end if;
         if dedup_ids is not null then
-            if entry.erased_until > now_ then
-                dedup_ids := leat_core.mask_dedup(channel, now_, dedup_ids);
-            end if;
             drawn := ids;
+            if entry.versioned or extras is not null or foreign_ or entry.erased_until > now_ then
+                if (entry.versioned or extras is not null or foreign_) and leat_core.any_id_is_chosen(dedup_ids) then
+                    step := leat_core.claim_lasting(array[channel], '{1}', array[entry.versioned], dedup_ids, routing_keys, headers, statuses, extras);
+                    extras := step.extras;
+                    claimants := step.claimants;
+                    digests := step.digests;
+                    if step.contested then
+                        step := leat_core.find_lasting(channel, now_, claimants, step.scopes, digests, dedup_ids, routing_keys, payloads, content_types,
+                            headers, ids, statuses);
+                        ids := step.ids;
+                        statuses := step.statuses;
+                        altered := step.altered;
+                        lapsed := step.lapsed;
+                    end if;
+                end if;
+                if entry.erased_until > now_ then
+                    dedup_ids := leat_core.mask_dedup(channel, now_, dedup_ids);
+                end if;
+            end if;
             if single_target is null and entry.kind = 'exchange' then
                 step := leat_core.deduplicate_routed(entry, now_, wait, dedup_ids, routing_keys, payloads, content_types, headers, r, ids, statuses, extras);
                 extras := step.extras;
@@ -331,7 +355,14 @@ begin
         w.channels := r.channels;
         w.stale := r.stale;
         if dedup_ids is not null and (w.dead is not null or 'duplicate' = any (statuses)) then
-            return leat_core.answer_duplicates(w, channel, r.targets, dedup_ids);
+            w := leat_core.answer_duplicates(w, channel, r.targets, dedup_ids, altered);
+        end if;
+    end if;
+    if digests is not null then
+        if num_nonnulls(statuses, lapsed, r.names, w.dead) > 0 or entry.kind = 'exchange' then
+            done := leat_core.settle_lasting(channel, claimants, digests, lapsed, dedup_ids, extras, ids, statuses);
+        else
+            done := leat_core.store_lasting(claimants, digests, ids, null);
         end if;
     end if;
     return w;

@@ -61,6 +61,9 @@ declare
     offsets     bigint[];
     versions    bigint[];
     data        jsonb[];
+    further     jsonb[] := extras;                 -- with the scopes of lasting dedup ids
+    claimants   integer[];
+    digests     uuid[];
     queue       integer;
     g           integer;
     step        record;
@@ -79,6 +82,13 @@ begin
             ids := step.ids;
         end if;
         if dedup_ids is not null then
+            if (extras is not null or admitted.versioned is not null or admitted.has_foreign) and leat_core.any_id_is_chosen(dedup_ids) then
+                step := leat_core.claim_groups(channels, starts, admitted.versioned, dedup_ids, routing_keys, headers, ids, extras, handed_over);
+                claimants := step.claimants;
+                digests := step.digests;
+                further := step.extras;
+                handed_over := step.handed_over;
+            end if;
             handed_over := leat_core.deduplicate_groups(channels, starts, admitted.dedup_ends, dedup_ids, parcels, ids, handed_over);
         end if;
         foreach g in array coalesce(handed_over, '{}') loop
@@ -93,8 +103,11 @@ begin
         if versions is not null then
             data := leat_core.index_messages(channels, starts, routing_keys, versions, offsets, ids, dedup_ids);
         end if;
-        if extras is not null then
-            data := leat_core.add_extras(cardinality(ids), extras, dedup_ids, data);
+        if further is not null then
+            data := leat_core.add_extras(cardinality(ids), further, dedup_ids, data);
+            if digests is not null then
+                done := leat_core.store_lasting(claimants, digests, ids, null);
+            end if;
         end if;
         insert into leat.events (position, at, kind, channel_id, stream_offset, routing_key, payload, content_type, headers, expires_at, actor, data)
         select ids[n], now_, 'message.published', channels[width_bucket(n, starts)], offsets[n], routing_keys[n], payloads[n],
@@ -196,6 +209,7 @@ create function leat_core.admit_groups(
     out more_bytes    bigint[],
 
     out has_queues    boolean,
+    out has_foreign   boolean,         -- a message has causes in another log
     out handed_over   integer[],
     out unqualified   integer          -- the group at which it has stopped, if that was because of its channel
 )
@@ -238,6 +252,8 @@ begin
                 or not leat_core.is_producer(entry.producers, actors[n])
             then
                 is_common := false;
+            elsif headers[n] ? 'leat-foreign-causes' then
+                has_foreign := true;
             end if;
             ids[n] := nextval('leat.position_seq');
             own_ids := own_ids || ids[n];
@@ -307,6 +323,29 @@ begin
             end if;
         end loop;
     end loop;
+end
+$$;
+
+-- Calls leat_core.claim_lasting for all groups. If an earlier message has made one of the claims, it hands over each group that has any.
+create function leat_core.claim_groups(
+    channels integer[], starts integer[], versioned leat.channels[], dedup_ids text[], keys text[], headers jsonb[], ids bigint[],
+    inout extras jsonb[], inout handed_over integer[], out claimants integer[], out digests uuid[]
+)
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    is_versioned boolean[];
+    step         record;
+begin
+    for g in 1 .. cardinality(channels) loop
+        is_versioned[g] := (versioned[g]).id is not null;
+    end loop;
+    step := leat_core.claim_lasting(channels, starts, is_versioned, dedup_ids, keys, headers, null, extras);
+    extras := step.extras;
+    claimants := step.claimants;
+    digests := step.digests;
+    if step.contested then
+        handed_over := handed_over || array(select distinct width_bucket(n, starts) from unnest(claimants) n where ids[n] is not null);
+    end if;
 end
 $$;
 

@@ -84,21 +84,18 @@ language sql stable set search_path = '' as $$
     where ((d.held).message_id is null and d.message_id < a.position and d.expires_at <= a.at) is not true
 $$;
 
--- Rebuilds leat.dedup from the log. Publishes continue meanwhile, and their rows take precedence. The stored publish
--- result lists a message's copies, and whether an open circuit dead-lettered them; those events are recognized by
--- having the same timestamp as the publish.
-create function leat_core.rebuild_dedup() returns void
-language sql set search_path = '' set work_mem = '4MB' set enable_nestloop = off as $$
-    with wrong as materialized (
-        select w.* from leat_core.dedup_differences() w
-    ), later as materialized (
+-- Returns the stored publish results of the messages with a dedup id in some parts of the log. A result lists a message's
+-- copies, and whether an open circuit dead-lettered them; those events are recognized by having the same timestamp as the
+-- publish. A message with neither has no result.
+create function leat_core.logged_answers(parts int8range[]) returns table (message_id bigint, answer jsonb)
+language sql stable set search_path = '' set work_mem = '4MB' set enable_nestloop = off as $$
+    with later as materialized (
         select e.*
         from leat_core.walk($q$
             select e.position, e.kind, e.at, e.channel_id, e.message_ids, e.origin_ids from leat.events e
-            where e.position >= $1 and e.position < $2 and (e.kind = 'message.copied' or (e.kind = 'message.published' and e.data ? 'dedupId')
+            where e.position >= $1 and e.position < $2 and (e.kind = 'message.copied' or (e.kind = 'message.published' and e.data ?| '{dedupId,dedupScopes}')
                 or (e.kind = 'message.dead_lettered' and e.data ->> 'reason' = 'circuit_open'))
-        $q$, (select case when count(w.message_id) = 0 then '{}' else leat_core.parts(min(w.message_id) - 1) end from wrong w))
-            e (position bigint, kind leat.event_kind, at timestamptz, channel_id integer, message_ids bigint[], origin_ids bigint[])
+        $q$, parts) e (position bigint, kind leat.event_kind, at timestamptz, channel_id integer, message_ids bigint[], origin_ids bigint[])
     ), arrivals as (
         select e.position as origin, e.position as id, e.at, e.channel_id from later e where e.kind = 'message.published'
         union all
@@ -107,16 +104,25 @@ language sql set search_path = '' set work_mem = '4MB' set enable_nestloop = off
         select unnest(e.message_ids) as id, e.at, true as dead
         from later e
         where e.kind = 'message.dead_lettered'
+    )
+    select e.position,
+        jsonb_agg(jsonb_strip_nulls(jsonb_build_object('target', case when a.id <> a.origin then c.name end, 'dead', x.dead)) order by c.id)
+    from later e
+    join arrivals a on a.origin = e.position and a.at = e.at
+    join leat.channels c on c.id = a.channel_id
+    left join died x on x.id = a.id and x.at = a.at
+    where a.id <> a.origin or x.dead
+    group by e.position
+$$;
+
+-- Rebuilds leat.dedup from the log. Publishes continue meanwhile, and their rows take precedence.
+create function leat_core.rebuild_dedup() returns void
+language sql set search_path = '' set work_mem = '4MB' set enable_nestloop = off as $$
+    with wrong as materialized (
+        select w.* from leat_core.dedup_differences() w
     ), answers as (
-        select w.message_id,
-            jsonb_agg(jsonb_strip_nulls(jsonb_build_object('target', case when a.id <> a.origin then c.name end, 'dead', x.dead)) order by c.id) as answer
-        from wrong w
-        join later e on e.position = w.message_id
-        join arrivals a on a.origin = e.position and a.at = e.at
-        join leat.channels c on c.id = a.channel_id
-        left join died x on x.id = a.id and x.at = a.at
-        where a.id <> a.origin or x.dead
-        group by w.message_id
+        select a.*
+        from leat_core.logged_answers((select case when count(w.message_id) = 0 then '{}' else leat_core.parts(min(w.message_id) - 1) end from wrong w)) a
     ), unknown as (
         delete from leat.dedup d
         using wrong w

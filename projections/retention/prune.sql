@@ -69,3 +69,17 @@ begin
     return upto;
 end
 $$;
+
+-- Deletes the rows of leat.lasting_dedup whose message retention has dropped. It pages by message id, as
+-- leat_core.prune_causes does by cause.
+create function leat_core.prune_lasting(after bigint, page integer) returns bigint
+language plpgsql set search_path = '' set enable_seqscan = off set plan_cache_mode = force_custom_plan as $$
+declare
+    begins bigint := (select b.first_position from leat.log_begin b);
+    ids    bigint[] := array(select l.message_id from leat.lasting_dedup l where l.message_id > after and l.message_id < begins order by 1 limit page);
+begin
+    delete from leat.lasting_dedup l
+    where l.message_id = any (array(select m.id from rows from (unnest(ids), leat_core.contents_at(ids)) m (id) where m.at is null));
+    return ids[page];
+end
+$$;

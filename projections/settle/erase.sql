@@ -220,6 +220,10 @@ begin
     from (select d.channel_id, max(d.expires_at) as until from renamed d group by d.channel_id) d
     where c.id = d.channel_id and coalesce(c.erased_until < d.until, true);
 
+    perform leat_core.mask_lasting(array_agg(x.channel), array_agg(x.message))
+    from jsonb_to_recordset(renames) x ("table" text, channel integer, message bigint)
+    where x."table" = 'dedup';
+
     for r in select * from jsonb_to_recordset(renames) x ("table" text, channel integer, old text, new text) where x."table" <> 'dedup' loop
         case r."table"
         when 'producers' then -- rename the producer to its pseudonym, replacing any older row of that name
@@ -263,4 +267,19 @@ begin
         from (select u.id, u.n, leat_core.pseudonym(u.id) as masked from unnest(dedup_ids) with ordinality u (id, n) offset 0) u
         order by u.n);
 end
+$$;
+
+-- Replaces the digests of erased messages in leat.lasting_dedup by their pseudonyms. The arrays are parallel. A pseudonym
+-- that is there already belongs to an earlier message, whose id had lapsed.
+create function leat_core.mask_lasting(channels integer[], ids bigint[]) returns void
+language sql set search_path = '' set enable_seqscan = off as $$
+    with erased as (
+        delete from leat.lasting_dedup l
+        using unnest(channels, ids) m (channel, id)
+        where l.message_id = m.id and l.erased_in is null
+        returning l.message_id, l.digest, m.channel, l.answer
+    )
+    insert into leat.lasting_dedup (message_id, digest, erased_in, answer)
+    select e.message_id, leat_core.digest_pseudonym(e.digest), e.channel, e.answer from erased e
+    on conflict (digest) do update set message_id = excluded.message_id, answer = excluded.answer
 $$;

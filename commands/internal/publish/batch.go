@@ -212,14 +212,19 @@ func (w *writeResult) messageResults(messages int) ([]messageResult, error) {
 			a.refusingQueueOrKey = note.String
 		} else if note.Valid {
 			var first []struct {
-				Target string
-				Dead   bool
+				Target       string
+				Dead         bool
+				OtherContent bool // marks the duplicate itself, and is no arrival
 			}
 			if err := json.Unmarshal([]byte(note.String), &first); err != nil {
 				return nil, fmt.Errorf("read the outcome of message %d: %w", a.id, err)
 			}
 			for _, arrival := range first {
-				a.recordArrival(routedCopy{channelName: arrival.Target, deadLettered: arrival.Dead})
+				if arrival.OtherContent {
+					a.otherContent = true
+				} else {
+					a.recordArrival(routedCopy{channelName: arrival.Target, deadLettered: arrival.Dead})
+				}
 			}
 		}
 	}

@@ -26,7 +26,8 @@ const JSON = "application/json"
 //   - A user with limited permissions needs the right read or consume on the channel of each cause. Leat does look those up,
 //     and refuses the whole request if a cause is foreign or no longer in the log. Over AMQP, it stores the message without
 //     those causes instead.
-//   - Causes do not count in deduplication. A duplicate may name others, and those of the first message stay.
+//   - Within the dedup window, a duplicate may name other causes, and those of the first message stay. After it, a DedupID
+//     goes on holding for the causes of the first message (projections/publish/dedup_lasting.sql).
 type Message struct {
 	RoutingKey  string          // 0 to 255 bytes: the key of FIFO order, links and filters
 	Payload     []byte          // any bytes; delivered as they were published
@@ -37,7 +38,7 @@ type Message struct {
 	DeliverAt   time.Time       // deliver the message from then on; at most 24 h ago; not in a stream
 	TTL         time.Duration   // do not deliver the message after this time; 0: no limit; not in a stream
 	ExpiresAt   time.Time       // do not deliver the message from then on; not in a stream
-	DedupID     string          // a message with the same id, within the channel's window, is a duplicate
+	DedupID     string          // a message with the same id is a duplicate: within the channel's window, for its cause, or for its versioned key
 	// ExpectedVersion is the version that the routing key must have in a versioned stream: 0 if it is new. nil: any.
 	ExpectedVersion *int64
 	// ExpectedBasis is the basis of the load that returned ExpectedVersion. With it, the request is also a version

@@ -50,7 +50,8 @@ type Published struct {
 	// Offset is the message's place in a stream. A duplicate has the offset of the first
 	// message. It is nil in other channels, and if the first message has left the log.
 	Offset         *domain.Offset
-	Duplicate      bool          // the dedupId was used before, for a message with the same content
+	Duplicate      bool          // the dedupId was used before
+	OtherContent   bool          // the duplicate's content differs, which only its own cause may do, after the dedup window
 	DeadLettered   bool          // the message went to the dead letters at once, because the circuit of its key is not closed
 	RoutedTo       []string      // channels that got a copy through links
 	DeadLetteredIn []string      // channels in RoutedTo where the copy went to the dead letters at once
@@ -90,7 +91,22 @@ func (pub *Publisher) Publish(ctx context.Context, req PublishRequest) (PublishR
 	refund(err)
 	end(err)
 	pub.env.Metrics.Received.Add(float64(p.storedCount))
+	pub.logOtherContent(p, result.Messages)
 	return result, err
+}
+
+// logOtherContent warns of duplicates whose content differs from that of their originals, because the publisher gets no error.
+func (pub *Publisher) logOtherContent(p *submission, outcomes []Published) {
+	var originals []domain.MessageID
+	for i := range outcomes {
+		if outcomes[i].OtherContent {
+			originals = append(originals, outcomes[i].MessageID)
+		}
+	}
+	if originals != nil {
+		pub.env.Logger.Warn("a duplicate with other content was not stored, because its cause has used the dedupId before",
+			"channel", p.channel.Name, "actor", p.actor, "original", originals[0], "messages", len(originals))
+	}
 }
 
 // PublishTx implements commands.Broker.PublishTx.
@@ -110,7 +126,9 @@ func (pub *Publisher) PublishTx(ctx context.Context, tx pgx.Tx, req PublishReque
 		}
 		p.recordFinalResults(job.messageResults)
 	}
-	return p.result()
+	result, err := p.result()
+	pub.logOtherContent(p, result.Messages)
+	return result, err
 }
 
 // preparePublish checks a request and looks up its channel.

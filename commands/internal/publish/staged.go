@@ -83,6 +83,7 @@ func (s *Staged) Committed() PublishResult {
 	s.submission.storedCount = s.job.storedCount
 	s.publisher.env.Metrics.Received.Add(float64(s.job.storedCount))
 	s.publisher.wakeConsumers(s.job)
+	s.publisher.logOtherContent(s.submission, s.job.outcomes)
 	return PublishResult{Messages: s.job.outcomes, Position: s.job.position}
 }
 

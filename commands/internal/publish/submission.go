@@ -61,6 +61,7 @@ type messageResult struct {
 	id                 domain.MessageID
 	status             publishStatus
 	deadLettered       bool           // the message went to the dead letters
+	otherContent       bool           // it is a duplicate although its content differs, because its cause is the same
 	offset             *domain.Offset // set only in a stream
 	routedTo           []routedCopy
 	refusingQueueOrKey string // the queue's name for queueFull, overLimit and busy during a rebuild; the routing key for versionConflict
@@ -160,7 +161,7 @@ func (p *submission) recordOutcome(i int, a messageResult) bool {
 		}
 		outcome := Published{
 			MessageID: a.id, OriginMessageID: a.id, Offset: a.offset, Duplicate: a.status == duplicate, DeadLettered: a.deadLettered,
-			Version: a.version,
+			Version: a.version, OtherContent: a.otherContent,
 		}
 		if a.status == stored && p.messages[0].ExpectedBasis != "" {
 			outcome.PublishedAt = a.publishedAt

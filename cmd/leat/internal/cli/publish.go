@@ -246,7 +246,7 @@ func publishedRows(t *table, result api.PublishResult) {
 	for _, m := range result.Messages {
 		switch {
 		case m.Duplicate:
-			t.row(fmt.Sprintf("message %d was published before, with the same dedup id and content", m.MessageID))
+			t.row(fmt.Sprintf("message %d was published before, with the same dedup id", m.MessageID))
 		case m.DeadLettered:
 			t.row(fmt.Sprintf("published message %d into the dead-letter queue: the circuit of its routing key is not closed", m.MessageID))
 		case m.Version > 0:

@@ -28,6 +28,7 @@ var sqlExceptions = []string{
 	"eventstore/retention.go log_is_held",
 	"eventstore/retention.go log_pins",
 	"eventstore/retention.go prune_causes",
+	"eventstore/retention.go prune_lasting",
 	"eventstore/retention.go prune_history",
 	"eventstore/retention.go snapshot_catalog",
 	"eventstore/retention.go take_snapshot",
