@@ -12,6 +12,20 @@ import (
 	"leat/api/client"
 )
 
+var clientFrames = []any{
+	api.AckFrame{},
+	api.CommitFrame{},
+	api.HandoverFrame{},
+	api.AutoCommitFrame{},
+	api.AcceptErasedFrame{},
+	api.SettleFrame{},
+	api.NackFrame{},
+	api.ExtendFrame{},
+	api.WorkingFrame{},
+	api.FlowFrame{},
+	api.HeartbeatFrame{},
+}
+
 // callEachMethod calls every exported method of the client's types with its simplest arguments, each under its own client
 // name. Then it reports the JSON of the zero value of each type that they may send, which has the fields that are always sent.
 func (j *job) callEachMethod(ctx context.Context) error {
@@ -36,10 +50,7 @@ func (j *job) callEachMethod(ctx context.Context) error {
 			addStructs(types, parameter)
 		}
 	}
-	for _, frame := range []any{
-		api.AckFrame{}, api.CommitFrame{}, api.HandoverFrame{}, api.AutoCommitFrame{}, api.AcceptErasedFrame{},
-		api.SettleFrame{}, api.NackFrame{}, api.ExtendFrame{}, api.WorkingFrame{}, api.FlowFrame{}, api.HeartbeatFrame{},
-	} {
+	for _, frame := range clientFrames {
 		addStructs(types, reflect.TypeOf(frame))
 	}
 	for t := range types {
@@ -95,7 +106,7 @@ func (j *job) invoke(ctx context.Context, function reflect.Value) {
 // simplest returns an argument that uses no option. Each name is that of the job's channel.
 func (j *job) simplest(ctx context.Context, t reflect.Type) reflect.Value {
 	message := api.Message{Payload: []byte("1"), RoutingKey: "ann"}
-	request := api.Delivery{Content: api.Content{Headers: []byte(`{"reply-to": "replies", "correlation-id": "1"}`)}}
+	request := api.Delivery{Headers: []byte(`{"reply-to": "replies", "correlation-id": "1"}`)}
 	for _, known := range []any{ctx, io.Discard, time.Second, []byte("{}"), message, []api.Message{message}, request, []string{"1:1"}} {
 		if reflect.TypeOf(known).AssignableTo(t) {
 			return reflect.ValueOf(known)
