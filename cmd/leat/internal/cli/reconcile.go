@@ -15,48 +15,50 @@ import (
 
 var errUnreconciled = &exitError{exitDifferent, "there are differences: leat trace MESSAGE --flow shows what a message has caused"}
 
+const reconcileHelp = "Check that each message of the source has caused exactly one message in the target, directly or through copies and\n" +
+	"other channels, and list those whose effect is missing, repeated or late. A message is due when it is finished, or older\n" +
+	"than --within. Dead, cancelled and expired messages, and those still under way, are counted apart.\n" +
+	"Exit code 3: there are differences.\n\n" +
+	"  - A message is finished when it, and all that it has led to, was acked, discarded, dropped by a full queue, or\n" +
+	"    routed by an exchange. In a stream, it is finished when each replication point that gets it has moved past it,\n" +
+	"    or retention has trimmed it. A message that a point has parked counts as dead.\n" +
+	"  - In a stream without points, such as an audit trail that nobody reads, a message is finished at once. If your\n" +
+	"    reader uses no point, pass --within: the message then stays under way until the deadline.\n" +
+	"  - The effect need not be direct: an order may cause a shipment, which causes the invoice. An effect counts\n" +
+	"    once, however many paths lead to it.\n" +
+	"  - Leat does not know which channels are meant to lead to the target. So it assumes that any unfinished\n" +
+	"    descendant may still cause the effect, unless --via or --direct rules that out.\n" +
+	"  - An effect that names several messages counts for each of them.\n" +
+	"  - A correction of an effect is no second effect, and neither is a publish that was deduplicated.\n" +
+	"  - An effect that was cancelled, purged or expired before any consumer got it is no second effect. A message\n" +
+	"    that has no other effect is counted as withdrawn.\n" +
+	"  - A message that a recall has run again in its own channel is counted as recalled, and only its last run\n" +
+	"    is checked. If that run is outside the period, its differences are listed under the recalled message.\n" +
+	"  - A last run without an effect is not missing if an earlier run has an effect with a dedup ID.\n" +
+	"  - A recall's copy of a queue's message in another queue is no new run: its effects add to those of the message.\n" +
+	"  - A dead letter that was recovered, redriven, corrected or returned is judged by what happened next. If a copy\n" +
+	"    or a correction comes back to the source, that message is checked too.\n" +
+	"  - Erased messages keep their causes, so they count as before. They have lost their keys and headers, so no\n" +
+	"    filter selects them by those.\n" +
+	"  - Each copy of a publish descends from the published message, also along a chain of links. So to check links,\n" +
+	"    take the channel to which messages are published as the source. If the source has copies, handlers must name\n" +
+	"    their messageId, as the clients do.\n" +
+	"  - A name stands for all channels that have had it.\n" +
+	"  - If retention has dropped the beginning of the period, the command checks the rest and says so.\n" +
+	"  - The newest events may not be judged yet. The line 'as of' says how far the check goes. It falls behind, with a\n" +
+	"    warning, while a transaction that has published is open, or if the projection 'causes' lags by more than\n" +
+	"    100,000 events.\n" +
+	"  - You need the read right on the channels that you name. Other channels are followed too, but the result shows\n" +
+	"    neither their names nor the states of their messages, apart from whether these have finished.\n" +
+	"  - A message is undecided if it has more than 100,000 descendants or 1,000 generations of them, unless those\n" +
+	"    that were followed settle the matter. --via helps here too. So is a copy whose headers the filter needs, if\n" +
+	"    retention has dropped its origin."
+
 func reconcileCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "reconcile <source> <target>",
 		Short: "Check that each message of one channel has caused exactly one message in another",
-		Long: "Check that each message of the source has caused exactly one message in the target, directly or through copies and\n" +
-			"other channels, and list those whose effect is missing, repeated or late. A message is due when it is finished, or older\n" +
-			"than --within. Dead, cancelled and expired messages, and those still under way, are counted apart.\n" +
-			"Exit code 3: there are differences.\n\n" +
-			"  - A message is finished when it, and all that it has led to, was acked, discarded, dropped by a full queue, or\n" +
-			"    routed by an exchange. In a stream, it is finished when each replication point that gets it has moved past it,\n" +
-			"    or retention has trimmed it. A message that a point has parked counts as dead.\n" +
-			"  - In a stream without points, such as an audit trail that nobody reads, a message is finished at once. If your\n" +
-			"    reader uses no point, pass --within: the message then stays under way until the deadline.\n" +
-			"  - The effect need not be direct: an order may cause a shipment, which causes the invoice. An effect counts\n" +
-			"    once, however many paths lead to it.\n" +
-			"  - Leat does not know which channels are meant to lead to the target. So it assumes that any unfinished\n" +
-			"    descendant may still cause the effect, unless --via or --direct rules that out.\n" +
-			"  - An effect that names several messages counts for each of them.\n" +
-			"  - A correction of an effect is no second effect, and neither is a publish that was deduplicated.\n" +
-			"  - An effect that was cancelled, purged or expired before any consumer got it is no second effect. A message\n" +
-			"    that has no other effect is counted as withdrawn.\n" +
-			"  - A message that a recall has run again in its own channel is counted as recalled, and only its last run\n" +
-			"    is checked. If that run is outside the period, its differences are listed under the recalled message.\n" +
-			"  - A last run without an effect is not missing if an earlier run has an effect with a dedup ID.\n" +
-			"  - A recall's copy of a queue's message in another queue is no new run: its effects add to those of the message.\n" +
-			"  - A dead letter that was recovered, redriven, corrected or returned is judged by what happened next. If a copy\n" +
-			"    or a correction comes back to the source, that message is checked too.\n" +
-			"  - Erased messages keep their causes, so they count as before. They have lost their keys and headers, so no\n" +
-			"    filter selects them by those.\n" +
-			"  - Each copy of a publish descends from the published message, also along a chain of links. So to check links,\n" +
-			"    take the channel to which messages are published as the source. If the source has copies, handlers must name\n" +
-			"    their messageId, as the clients do.\n" +
-			"  - A name stands for all channels that have had it.\n" +
-			"  - If retention has dropped the beginning of the period, the command checks the rest and says so.\n" +
-			"  - The newest events may not be judged yet. The line 'as of' says how far the check goes. It falls behind, with a\n" +
-			"    warning, while a transaction that has published is open, or if the projection 'causes' lags by more than\n" +
-			"    100,000 events.\n" +
-			"  - You need the read right on the channels that you name. Other channels are followed too, but the result shows\n" +
-			"    neither their names nor the states of their messages, apart from whether these have finished.\n" +
-			"  - A message is undecided if it has more than 100,000 descendants or 1,000 generations of them, unless those\n" +
-			"    that were followed settle the matter. --via helps here too. So is a copy whose headers the filter needs, if\n" +
-			"    retention has dropped its origin.",
+		Long:  reconcileHelp,
 		Example: `  leat reconcile orders invoices
   leat reconcile orders invoices --since 24h --within 15m --pattern 'order.placed.#'
   leat reconcile orders mails --at-least-one --archive s3://acme-audit/leat`,
