@@ -218,7 +218,8 @@ func blockedSchedules(s *State) (found []finding) {
 		if d := s.Blocked[schedule.Name]; d > noProgressThreshold {
 			run := schedule.SkippedFor.String()
 			found = append(found, finding{
-				map[string]string{"schedule": schedule.Name, "queue": schedule.Channel}, d.Seconds(),
+				map[string]string{"schedule": schedule.Name, "queue": schedule.Channel},
+				d.Seconds(),
 				fmt.Sprintf("schedule %s has skipped its runs for at least %s, because message %s keeps failing in queue %s", schedule.Name, formatDuration(d), run, schedule.Channel),
 				shellCommand("trace", run) + " -- fix the cause, then end the backoff with " + shellCommand("retry", schedule.Channel) +
 					". To give the run up instead: " + shellCommand("cancel", schedule.Channel, run),
