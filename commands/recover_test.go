@@ -453,7 +453,7 @@ func TestG5RecoverBehindACircuit(t *testing.T) {
 	require.Equal(t, []string{fmt.Sprintf("{%d,%d}", dead[0], dead[2])},
 		texts(t, b.pool, `select admitted::text from leat.circuits`))
 	require.Equal(t, []string{`{"admitted": true}`},
-		texts(t, b.pool, `select data::text from leat.events where kind = 'message.recovered' and data is not null`))
+		texts(t, b.pool, `select (data - 'mark')::text from leat.events where kind = 'message.recovered' and data - 'mark' <> '{}'`))
 }
 
 // The SQL function leat.recover recovers dead letters in the caller's transaction.

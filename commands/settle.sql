@@ -4,6 +4,7 @@
 --   deadLetter  makes the message a dead letter
 --   discard     removes the message
 --   release     makes the message ready after span, or at once; the attempt does not count
+--   unsent      like release without a span, for a message that the broker has leased but not sent to the consumer
 --   extend      begins a new lease of span now; null is the lease of the queue's policy
 --   hold        like extend, but also for a lease that has expired, as long as no sweep has ended it
 -- If error_class is on the queue's nonRetryable list, retry and discard make a dead letter too.
@@ -43,7 +44,7 @@ begin
     if error_class = any (channel.non_retryable) and action in ('retry', 'deadLetter', 'discard') then
         action := 'non_retryable';
     end if;
-    if channel.dead_letter_to is not null and action not in ('release', 'extend', 'hold') then
+    if channel.dead_letter_to is not null and action not in ('release', 'unsent', 'extend', 'hold') then
         -- Lock the dead-letter channel before the rows of leat.queue_runs. leat_core.delete_channel uses the same
         -- order, which avoids a deadlock.
         perform pg_advisory_xact_lock_shared(leat_core.lock_class('channel'), channel.dead_letter_to);
@@ -64,8 +65,10 @@ begin
             if span > '0' then
                 perform leat_core.snooze_runs(queue, now_, actor, now_ + span, held.runs);
             else
-                perform leat_core.move_runs(now_, 'message.released', queue, actor, held.runs);
+                perform leat_core.move_runs(now_, 'message.released', queue, actor, held.runs, data => '{"mark": "sent"}');
             end if;
+        when 'unsent' then
+            perform leat_core.move_runs(now_, 'message.released', queue, actor, held.runs);
         when 'extend', 'hold' then
             lease_until := now_ + coalesce(span, channel.lease);
             if channel.processing_timeout = '0' then
@@ -92,7 +95,8 @@ set enable_bitmapscan = off
 set enable_mergejoin = off as $$
 declare
     channel leat.channels := (select c from leat.channels c where c.id = queue and c.deleted_at is null);
-    retries boolean := channel.mode = 'standard' and 'retry' = all (actions) and not classes && channel.non_retryable;
+    retries boolean := channel.mode = 'standard' and 'retry' = all (actions) and not classes && channel.non_retryable
+        and 'interrupted' <> all (requeues);
     details jsonb[];
     upto    integer;
 begin

@@ -21,9 +21,10 @@ $$;
 
 -- Returns the messages of the given deliveries, in order. deliveries must be ascending; n is the index into it.
 create function leat_core.delivered(deliveries bigint[])
-returns table (n integer, id bigint, origin bigint, extra jsonb, routing_key text, rank smallint, attempt integer)
+returns table (n integer, id bigint, origin bigint, extra jsonb, routing_key text, rank smallint, attempt integer, mark leat.mark)
 language sql stable as $$
-    select width_bucket(r.delivery, delivered.deliveries), i.id, coalesce(i.origin, i.id), r.headers, coalesce(r.routing_key, i.key), r.rank, r.deliveries
+    select width_bucket(r.delivery, delivered.deliveries), i.id, coalesce(i.origin, i.id), r.headers, coalesce(r.routing_key, i.key), r.rank, r.deliveries,
+        r.mark
     from leat.queue_runs r
     cross join lateral (select unnest(r.ids) as id, unnest(r.origins) as origin, unnest(r.keys) as key) i
     where r.delivery = any (delivered.deliveries) and r.state = $IN_FLIGHT
@@ -32,10 +33,10 @@ $$;
 
 -- Returns the same with the contents, which may be in older, closed partitions of the log.
 create function leat_core.delivered_from_any_partition(deliveries bigint[])
-returns table (n integer, id bigint, origin bigint, routing_key text, rank smallint, attempt integer,
+returns table (n integer, id bigint, origin bigint, routing_key text, rank smallint, attempt integer, mark leat.mark,
     at timestamptz, content_type text, headers text, payload bytea, channel_id integer, causes jsonb)
 language sql stable as $$
-    select m.n, m.id, m.origin, m.routing_key, m.rank, m.attempt, m.at, m.content_type, e.headers, e.payload, m.channel_id, m.causes
+    select m.n, m.id, m.origin, m.routing_key, m.rank, m.attempt, m.mark, m.at, m.content_type, e.headers, e.payload, m.channel_id, m.causes
     from rows from (leat_core.delivered(deliveries), leat_core.contents_at(array(select o.origin from leat_core.delivered(deliveries) o))) m
     cross join lateral leat_core.delivery_content(m.headers, m.payload, m.extra) e
     where m.at is not null
@@ -74,9 +75,9 @@ begin
     end loop;
     if parts > 0 then
         insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, expires_at, ids, origins, headers,
-            delivery, due_at, owner, deliveries, keys)
+            delivery, due_at, owner, deliveries, keys, mark)
         select r.channel_id, r.fifo, r.ids[p.start], $IN_FLIGHT, r.rank, r.routing_key, r.expires_at, r.ids[p.start:p.upto], r.origins[p.start:p.upto],
-            r.headers, delivery_ids[p.request], lease_ends[p.request], consumers[p.request], r.deliveries + 1, r.keys[p.start:p.upto]
+            r.headers, delivery_ids[p.request], lease_ends[p.request], consumers[p.request], r.deliveries + 1, r.keys[p.start:p.upto], r.mark
         from unnest(picks) p
         join leat.queue_runs r on r.ctid = p.tid
         where p.upto < p.size;
@@ -139,7 +140,8 @@ create function leat_core.claim(
     payload      bytea,
     published_to integer, -- the channel that the original message was published to
     causes       jsonb,   -- the causedBy ids of the original message
-    probe_failed boolean  -- true for a probe whose key's previous probe has failed; otherwise false or null
+    probe_failed boolean, -- true for a probe whose key's previous probe has failed; otherwise false or null
+    mark         leat.mark
 )
 language plpgsql
 set search_path = ''
@@ -240,9 +242,9 @@ begin
             returning r.* into run;
         else
             insert into leat.queue_runs as n (channel_id, fifo, first_id, state, rank, routing_key, expires_at, ids, origins, headers,
-                delivery, due_at, owner, deliveries, keys)
+                delivery, due_at, owner, deliveries, keys, mark)
             select r.channel_id, r.fifo, r.first_id, $IN_FLIGHT, r.rank, r.routing_key, r.expires_at, r.ids[:pick.upto], r.origins[:pick.upto],
-                r.headers, delivery_ids[1], lease_ends[1], consumers[1], r.deliveries + 1, r.keys[:pick.upto]
+                r.headers, delivery_ids[1], lease_ends[1], consumers[1], r.deliveries + 1, r.keys[:pick.upto], r.mark
             from leat.queue_runs r
             where r.ctid = pick.tid
             returning n.* into run;
@@ -254,7 +256,7 @@ begin
         values (delivery_ids[1], now_, 'message.delivered', queue, last, run.owner, delivery_ids[1], lease_ends[1], run.ids, round);
         return query
         select 1, delivery_ids[1], lease_ends[1], m.id, m.origin, coalesce(m.key, run.routing_key), (9 - run.rank)::smallint, run.deliveries,
-            e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes, m.id = any (suspect_probes)
+            e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes, m.id = any (suspect_probes), run.mark
         from (select unnest(run.ids) as id, unnest(coalesce(run.origins, run.ids)) as origin, unnest(run.keys) as key) m
         cross join lateral leat_core.contents(m.origin, run.headers) e
         where leat_core.active_from() = 1 or leat_core.active_from() <= all (coalesce(run.origins, run.ids));
@@ -273,7 +275,7 @@ begin
             group by m.n
         )
         select m.n, delivery_ids[m.n], lease_ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
-            e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes, m.id = any (suspect_probes)
+            e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes, m.id = any (suspect_probes), m.mark
         from messages m
         cross join lateral leat_core.contents(m.origin, m.extra) e
         where leat_core.active_from() = 1 or not exists (select from messages o where o.origin < leat_core.active_from());
@@ -282,7 +284,7 @@ begin
     if not found then -- some payloads are in older, closed partitions of the log
         return query
         select m.n, delivery_ids[m.n], lease_ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
-            m.at, m.content_type, m.headers, m.payload, m.channel_id, m.causes, m.id = any (suspect_probes)
+            m.at, m.content_type, m.headers, m.payload, m.channel_id, m.causes, m.id = any (suspect_probes), m.mark
         from leat_core.delivered_from_any_partition(delivery_ids) m;
     end if;
 end

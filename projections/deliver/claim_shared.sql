@@ -23,7 +23,7 @@ create function leat_core.claim_shared(
 ) returns table (
     request integer, delivery bigint, lease_until timestamptz, message_id bigint, origin_id bigint, key text, priority smallint, attempt integer,
     published_at timestamptz, content_type text, headers text, payload bytea, published_to integer, causes jsonb, probe_failed boolean,
-    scan_times interval[]
+    mark leat.mark, scan_times interval[]
 )
 language plpgsql
 set search_path = ''
@@ -77,14 +77,14 @@ begin
             group by m.n
         )
         select requests[m.n], delivery_ids[m.n], lease_ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
-            e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes, null::boolean, null::interval[]
+            e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes, null::boolean, m.mark, null::interval[]
         from messages m
         cross join lateral leat_core.contents(m.origin, m.extra) e
         where leat_core.active_from() = 1 or not exists (select from messages o where o.origin < leat_core.active_from());
         if not found then
             return query
             select requests[m.n], delivery_ids[m.n], lease_ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
-                m.at, m.content_type, m.headers, m.payload, m.channel_id, m.causes, null::boolean, null::interval[]
+                m.at, m.content_type, m.headers, m.payload, m.channel_id, m.causes, null::boolean, m.mark, null::interval[]
             from leat_core.delivered_from_any_partition(delivery_ids) m;
         end if;
     end if;
@@ -93,7 +93,7 @@ begin
         began := clock_timestamp();
         return query
         select starts[q] + c.request - 1, c.delivery, c.lease_until, c.message_id, c.origin_id, c.key, c.priority, c.attempt,
-            c.published_at, c.content_type, c.headers, c.payload, c.published_to, c.causes, c.probe_failed, null::interval[]
+            c.published_at, c.content_type, c.headers, c.payload, c.published_to, c.causes, c.probe_failed, c.mark, null::interval[]
         from leat_core.claim(queues[q], wants[starts[q]:starts[q + 1] - 1], leases[starts[q]:starts[q + 1] - 1], consumers[starts[q]:starts[q + 1] - 1],
             null, leat_core.scan_start(from_ids, q), grains[q], false) c;
         times[q] := clock_timestamp() - began;

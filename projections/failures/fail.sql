@@ -9,7 +9,9 @@ create function leat_core.fail_runs(
     delay   interval,
     data    jsonb,
     runs    tid[],
-    requeue text default null -- failed or returned: an AMQP client requeues the messages, and delayed retry overrides delay
+    -- failed or returned: an AMQP client requeues the messages, and delayed retry overrides delay. interrupted: their consumer
+    -- has stopped, and they get that mark.
+    requeue text default null
 ) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -30,7 +32,8 @@ begin
         end if;
         due := now_ + coalesce(held_back, delay, leat_core.backoff(channel, attempt.count));
         if not final and not attempt.probe and (channel.max_deliveries = 0 or attempt.count < channel.max_deliveries) then
-            perform leat_core.move_runs(now_, kind, channel.id, actor, attempt.runs, due, data => data);
+            perform leat_core.move_runs(now_, kind, channel.id, actor, attempt.runs, due,
+                data => case when requeue = 'interrupted' then coalesce(data, '{}') || '{"mark": "interrupted"}' else data end);
             continue;
         end if;
         if kind = 'message.lease_expired' then
@@ -94,10 +97,10 @@ begin
         select now_, 'message.retried', channel.id, retry_many.actor, f.delivery, f.due, details[f.nack], f.ids from failed f
     )
     insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, deliveries, delivery, due_at, expires_at, owner, headers,
-        ids, origins, keys, returned)
+        ids, origins, keys, mark, returned)
     select g.channel_id, false, g.ids[p.low], case when f.due is null then $IN_FLIGHT when f.due > now_ then $DELAYED else $READY end, g.rank,
         g.routing_key, g.deliveries, case when f.due is null then g.delivery end, coalesce(f.due, g.due_at), g.expires_at,
-        case when f.due is null then g.owner end, g.headers, g.ids[p.low:p.high], g.origins[p.low:p.high], g.keys[p.low:p.high],
+        case when f.due is null then g.owner end, g.headers, g.ids[p.low:p.high], g.origins[p.low:p.high], g.keys[p.low:p.high], g.mark,
         case when f.due <= now_ then (select leat_core.return_position()) when f.due > now_ then leat_core.backoff_mark(g.ids[p.low]) end
     from ( -- neighbours in the same nack stay together, so that the ID ranges of the parts do not overlap
         select l.tid, l.nack, min(l.n)::integer as low, max(l.n)::integer as high
@@ -115,9 +118,9 @@ $$;
 create function leat_core.snooze_runs(queue integer, now_ timestamptz, actor text, due timestamptz, runs tid[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 begin
-    perform leat_core.move_runs(now_, 'message.released', queue, actor, runs, stay => true);
+    perform leat_core.move_runs(now_, 'message.released', queue, actor, runs, data => '{"mark": "sent"}', stay => true);
     with released as (
-        update leat.queue_runs r set deliveries = r.deliveries - 1 where r.ctid = any (runs) returning r.ctid as tid
+        update leat.queue_runs r set deliveries = r.deliveries - 1, mark = greatest(r.mark, 'sent') where r.ctid = any (runs) returning r.ctid as tid
     )
     select array(select r.tid from released r) into runs;
     perform leat_core.move_runs(now_, 'message.altered', queue, actor, runs, due, data => '{"snoozed": true}');

@@ -80,7 +80,7 @@ begin
                     where o.delivery = r.delivery and o.state = $IN_FLIGHT and (o.routing_key = r.routing_key and o.due_at > now_) is true
                     for update
                 ) later
-                where r.ctid = any (overdue)));
+                where r.ctid = any (overdue)), data => '{"mark": "sent"}');
         end if;
         perform leat_core.fail_runs(channel, now_, 'message.lease_expired', 'leat', null, jsonb_build_object('errorClass', 'ProcessingTimeout',
             'detail', format('the attempt reached the processing timeout of %s s', trim_scale(extract(epoch from channel.processing_timeout)))), overdue);

@@ -26,6 +26,7 @@ create function leat_core.fold(use_checkpoint boolean default true, count boolea
     died_at     timestamptz,
     origin      bigint, -- null: the message is its own origin
     headers     jsonb,  -- these override the headers of the origin
+    mark        leat.mark,
     backoff     boolean -- it is delayed in a standard queue, and a failure has set its due time
 )
 language plpgsql stable set search_path = '' set work_mem = '4MB' set plan_cache_mode = force_custom_plan
@@ -55,19 +56,19 @@ begin
         from leat_core.walk($q$
             select e.position, x.state, x.attempts, e.kind = 'message.delivered', e.due_at, e.expires_at, e.actor, e.at,
                 e.kind in ('message.retried', 'message.lease_expired'), -- kinds: fails - message.dead_lettered
-                case when x.state = $DEAD then e.data - 'stack' end, e.priority, e.message_ids, e.message_ranges
+                case when x.state = $DEAD then e.data - 'stack' end, e.priority, e.message_ids, e.message_ranges, (e.data ->> 'mark')::leat.mark
             from leat.events e
             join leat.effects x on x.kind = e.kind
             where e.message_ids is not null $q$ || chosen, parts, fold.channels)
             e (position bigint, state integer, attempts integer, delivers boolean, due_at timestamptz, expires_at timestamptz, actor text,
-                at timestamptz, fails boolean, cause jsonb, priority smallint, message_ids bigint[], message_ranges int8multirange)
+                at timestamptz, fails boolean, cause jsonb, priority smallint, message_ids bigint[], message_ranges int8multirange, mark leat.mark)
         where e.position <> all (base.included)
     ), named as ( -- a row for each message of a batch
-        select b.position, b.attempts, b.delivers, b.fails, i.id
+        select b.position, b.attempts, b.delivers, b.fails, b.mark, i.id
         from batches b
         cross join lateral unnest(b.message_ids) i (id)
         union all
-        select b.position, b.attempts, b.delivers, b.fails, i.id
+        select b.position, b.attempts, b.delivers, b.fails, b.mark, i.id
         from batches b
         cross join lateral unnest(b.message_ranges) r
         cross join lateral generate_series(lower(r), upper(r) - 1) i (id)
@@ -85,7 +86,7 @@ begin
     ), touched as materialized (
         select n.id, max(n.position) as last, max(r.position) as recovered,
             sum(n.attempts) filter (where r.position is null or r.position < n.position) as deliveries,
-            max(n.position) filter (where n.delivers) as delivery, max(n.position) filter (where n.fails) as failure
+            max(n.position) filter (where n.delivers) as delivery, max(n.position) filter (where n.fails) as failure, max(n.mark) as mark
         from named n
         left join recovered r on r.id = n.id
         group by n.id
@@ -93,7 +94,7 @@ begin
         select e.position as id, null::bigint as origin, e.channel_id, (e.due_at > e.at)::integer as state,
             9 - e.priority as rank, e.routing_key, 0 as deliveries, null::bigint as delivery,
             case when e.due_at > e.at then e.due_at end as due_at, e.expires_at,
-            null::text as owner, null::jsonb as cause, null::timestamptz as died_at, null::jsonb as headers, false as backoff
+            null::text as owner, null::jsonb as cause, null::timestamptz as died_at, null::jsonb as headers, null::leat.mark as mark, false as backoff
         from leat_core.walk($q$
             select e.position, e.channel_id, e.at, e.due_at, e.expires_at, coalesce((e.data ->> 'priority')::integer, e.priority, 0), e.routing_key
             from leat.events e
@@ -103,7 +104,7 @@ begin
         union all
         select i.id, i.origin, e.channel_id, (e.due_at > e.at)::integer, 9 - coalesce(e.priority, 0),
             coalesce(e.routing_key, i.key), 0, null, case when e.due_at > e.at then e.due_at end, e.expires_at,
-            null, null, null, e.headers, false
+            null, null, null, e.headers, null, false
         from leat_core.walk($q$
             select e.position, e.channel_id, e.at, e.due_at, e.expires_at, e.priority, e.routing_key, e.headers, e.message_ids, e.origin_ids, e.data -> 'keys'
             from leat.events e
@@ -114,7 +115,7 @@ begin
         where not forgotten @> i.id and e.position <> all (base.included)
         union all
         select i.id, i.origin, r.channel_id, r.state, r.rank, coalesce(r.routing_key, i.key), r.deliveries, r.delivery, r.due_at, r.expires_at,
-            r.owner, r.cause, r.died_at, r.headers, r.backoff
+            r.owner, r.cause, r.died_at, r.headers, r.mark, r.backoff
         from leat.checkpoint_runs r
         cross join lateral unnest(r.ids, r.origins, r.keys) i (id, origin, key)
         where r.checkpoint = base.position
@@ -130,7 +131,7 @@ begin
         case when coalesce(b.state, $IN_FLIGHT) = $IN_FLIGHT then case when d.position is null then k.owner else d.actor end end,
         case when b.position is null then k.cause else b.cause end,
         case when b.position is null then k.died_at when b.state = $DEAD then b.at end,
-        k.origin, k.headers,
+        k.origin, k.headers, greatest(k.mark, t.mark),
         (c.mode <> 'fifo' and case when b.position is null then k.backoff
             else b.state = $DELAYED and b.due_at = coalesce(f.due_at, case when k.backoff then k.due_at end) end) is true
     from known k

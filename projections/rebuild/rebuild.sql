@@ -27,10 +27,11 @@ begin
         -- An island is a sequence of neighbouring messages that can share a run: of a FIFO key, or of a priority in a
         -- standard queue. Each run comes from one island, so that the runs never overlap.
         select f.*, sum(b.bytes) over w - b.bytes as before,
-            (f.own_key, f.state, f.deliveries, f.delivery, f.due_at, f.expires_at, f.owner, f.cause, f.died_at, f.headers, f.backoff, f.origin is null)
+            (f.own_key, f.state, f.deliveries, f.delivery, f.due_at, f.expires_at, f.owner, f.cause, f.died_at, f.headers, f.mark, f.backoff,
+                    f.origin is null)
                 is distinct from (lag(f.own_key) over w, lag(f.state) over w, lag(f.deliveries) over w, lag(f.delivery) over w, lag(f.due_at) over w,
                     lag(f.expires_at) over w, lag(f.owner) over w, lag(f.cause) over w, lag(f.died_at) over w,
-                    lag(f.headers) over w, lag(f.backoff) over w, lag(f.origin) over w is null)
+                    lag(f.headers) over w, lag(f.mark) over w, lag(f.backoff) over w, lag(f.origin) over w is null)
                 -- leat_core.has_unfinished_message looks these up by first_id.
                 or f.id in (select s.regular_message_id from leat.schedules s where s.regular_message_id is not null) as begins
         from keyed f
@@ -46,7 +47,7 @@ begin
     ), filled as (
         -- All messages grouped into one row have the same values in these columns, so min() merely picks that value.
         insert into leat.queue_runs (channel_id, routing_key, keys, rank, fifo, state, deliveries, delivery, due_at, expires_at,
-            owner, cause, died_at, first_id, ids, origins, headers, returned)
+            owner, cause, died_at, first_id, ids, origins, headers, mark, returned)
         select n.channel_id,
             case when min(n.routing_key collate "C") = max(n.routing_key collate "C") then min(n.routing_key collate "C") end,
             case when min(n.routing_key collate "C") <> max(n.routing_key collate "C") then array_agg(n.routing_key order by n.id) end,
@@ -56,7 +57,7 @@ begin
             min(n.deliveries), min(n.delivery), min(n.due_at), min(n.expires_at), min(n.owner), (array_agg(n.cause))[1], min(n.died_at),
             min(n.id), array_agg(n.id order by n.id),
             case when bool_or(n.origin is not null) then array_agg(coalesce(n.origin, n.id) order by n.id) end,
-            (array_agg(n.headers))[1],
+            (array_agg(n.headers))[1], min(n.mark),
             -- This reads the clock after the state has, so no ready run gets the mark.
             case when bool_and(n.backoff) and min(n.due_at) > clock_timestamp() then leat_core.backoff_mark(min(n.id)) end
         from numbered n
@@ -114,13 +115,13 @@ begin
     with folded as (
         select f.id, f.channel_id, ('{waiting,waiting,in_flight,dead}'::text[])[f.state + 1] as state, 9 - f.rank as priority,
             f.routing_key as "routingKey", f.deliveries as attempts, f.delivery, f.due_at as "dueAt", f.expires_at as "expiresAt",
-            f.owner, f.cause, f.died_at as "diedAt", coalesce(f.origin, f.id) as origin, f.headers
+            f.owner, f.cause, f.died_at as "diedAt", coalesce(f.origin, f.id) as origin, f.headers, f.mark
         from leat_core.fold(use_checkpoint) f
         where not exists (select from leat.unplaced u where f.id = any (u.ids))
     ), live as (
         select i.id, r.channel_id, ('{waiting,waiting,in_flight,dead}'::text[])[r.state + 1] as state, 9 - r.rank as priority,
             coalesce(r.routing_key, i.key) as "routingKey", r.deliveries as attempts, r.delivery, r.due_at as "dueAt", r.expires_at as "expiresAt",
-            r.owner, r.cause, r.died_at as "diedAt", coalesce(i.origin, i.id) as origin, r.headers
+            r.owner, r.cause, r.died_at as "diedAt", coalesce(i.origin, i.id) as origin, r.headers, r.mark
         from leat.queue_runs r
         cross join lateral unnest(r.ids, r.origins, r.keys) i (id, origin, key)
     )
@@ -185,9 +186,9 @@ begin
         returning position
     )
     insert into leat.checkpoint_runs (checkpoint, channel_id, state, rank, routing_key, deliveries, delivery, due_at,
-        expires_at, owner, cause, died_at, ids, origins, headers, keys, backoff)
+        expires_at, owner, cause, died_at, ids, origins, headers, keys, mark, backoff)
     select m.position, r.channel_id, r.state, r.rank, r.routing_key, r.deliveries, r.delivery, r.due_at, r.expires_at, r.owner,
-        r.cause, r.died_at, r.ids, r.origins, r.headers, r.keys, leat_core.marks_backoff(r.returned)
+        r.cause, r.died_at, r.ids, r.origins, r.headers, r.keys, r.mark, leat_core.marks_backoff(r.returned)
     from made m, leat.queue_runs r;
     if not exists (select from leat.checkpoints c where c.position = settled) then
         return null;
@@ -209,7 +210,7 @@ begin
     perform from unnest('{true,false}'::boolean[]) u (checkpoint)
     cross join lateral leat_core.fold(u.checkpoint) f
     group by f.id, f.channel_id, greatest(f.state, $DELAYED), f.rank, f.routing_key, f.deliveries, f.delivery, f.due_at, f.expires_at, f.owner,
-        f.cause, f.died_at, coalesce(f.origin, f.id), f.headers
+        f.cause, f.died_at, coalesce(f.origin, f.id), f.headers, f.mark
     having sum(case when u.checkpoint then 1 else -1 end) <> 0
     limit 1;
     if found then

@@ -37,9 +37,9 @@ begin
         select p.tid from parts p group by p.tid having count(*) > 1
     ), made as (
         insert into leat.queue_runs as n (channel_id, fifo, first_id, state, rank, routing_key, deliveries, delivery, due_at,
-            expires_at, owner, cause, died_at, headers, ids, origins, keys, returned)
+            expires_at, owner, cause, died_at, headers, ids, origins, keys, returned, mark)
         select r.channel_id, r.fifo, p.ids[1], r.state, r.rank, r.routing_key, r.deliveries, r.delivery, r.due_at,
-            r.expires_at, r.owner, r.cause, r.died_at, r.headers, p.ids, p.origins, p.keys, leat_core.returned_of_part(r.returned, p.ids[1])
+            r.expires_at, r.owner, r.cause, r.died_at, r.headers, p.ids, p.origins, p.keys, leat_core.returned_of_part(r.returned, p.ids[1]), r.mark
         from split s
         join parts p on p.tid = s.tid
         join leat.queue_runs r on r.ctid = s.tid
@@ -67,9 +67,9 @@ begin
         delete from leat.queue_runs r where r.ctid = any (runs) and r.keys is not null returning r.*
     ), made as (
         insert into leat.queue_runs as n (channel_id, fifo, first_id, state, rank, routing_key, deliveries, delivery, due_at,
-            expires_at, owner, headers, ids, origins, returned)
+            expires_at, owner, headers, ids, origins, returned, mark)
         select r.channel_id, r.fifo, r.ids[p.low], r.state, r.rank, r.keys[p.low], r.deliveries, r.delivery, r.due_at,
-            r.expires_at, r.owner, r.headers, r.ids[p.low:p.high], r.origins[p.low:p.high], leat_core.returned_of_part(r.returned, r.ids[p.low])
+            r.expires_at, r.owner, r.headers, r.ids[p.low:p.high], r.origins[p.low:p.high], leat_core.returned_of_part(r.returned, r.ids[p.low]), r.mark
         from mixed r
         cross join lateral (
             select i as low, lead(i - 1, 1, cardinality(r.ids)) over () as high
@@ -86,6 +86,8 @@ $$;
 -- for that kind. Returns the new ctids of the runs, and their message ids. It also updates the FIFO keys in leat.lanes,
 -- which the caller has locked. If stay is true, the runs are left unchanged, because another event about them follows
 -- at once.
+--
+-- A mark in an event's data stays with its messages (leat.mark). A recovery resets the attempts, so it marks those that had any as sent.
 --
 -- The cost depends on the number of runs, not of messages: an event stores id ranges if that is much shorter than a
 -- list. In-flight messages are always listed by id, which is faster for histories and statistics to search.
@@ -148,12 +150,13 @@ begin
             array_agg(r.routing_key) filter (where r.dead) as dead,
             coalesce(case when effect.waits then (r.times ->> 'dueAt')::timestamptz end, due) as due,
             coalesce(case when effect.waits then (r.times ->> 'expiresAt')::timestamptz end, expires) as expires,
-            coalesce(case when not effect.waits then data || r.times end, data) as data
+            case when r.was_sent then coalesce(data, '{}') || '{"mark": "sent"}' when effect.waits then data else coalesce(data || r.times, data) end as data
         from (
             select r.ctid as tid, r.routing_key, r.first_id, cardinality(r.ids) as size, move_runs.times -> r.first_id::text as times,
                 -- Dead letters do not affect the lane of their FIFO key, unless this event recovers them.
                 r.fifo and (r.state < $DEAD or effect.attempts is null) as in_lane, r.fifo and r.state = $DEAD as dead,
                 case when r.state = $IN_FLIGHT then r.delivery end as delivery,
+                move_runs.kind = 'message.recovered' and r.deliveries > 0 as was_sent,
                 case
                     when r.ids[cardinality(r.ids)] - r.first_id < cardinality(r.ids)
                     then int8multirange(int8range(r.first_id, r.ids[cardinality(r.ids)], '[]'))
@@ -163,8 +166,8 @@ begin
             from leat.queue_runs r
             where r.ctid = any (runs)
         ) r
-        group by r.part, r.times
-        order by r.part, r.times
+        group by r.part, r.times, r.was_sent
+        order by r.part, r.times, r.was_sent desc
     loop
         insert into leat.events (at, kind, channel_id, actor, delivery, due_at, expires_at, priority, data, message_ids, message_ranges)
         select now_, move_runs.kind, channel, actor, part.delivery, part.due, part.expires, priority, part.data,
@@ -184,6 +187,7 @@ begin
                         when effect.backoff then leat_core.backoff_mark(r.first_id)
                         when effect.state = $DELAYED and r.due_at = part.due and leat_core.marks_backoff(r.returned) then r.returned -- only a new priority
                     end,
+                    mark = greatest(r.mark, (part.data ->> 'mark')::leat.mark),
                     rank = coalesce(9 - priority, r.rank),
                     delivery = case effect.state when $IN_FLIGHT then r.delivery when $DEAD then event end,
                     owner = case when effect.state = $IN_FLIGHT then r.owner end,

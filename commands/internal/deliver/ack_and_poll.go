@@ -53,7 +53,7 @@ func (dl *Deliverer) ackAndPoll(ctx context.Context, s settlement, req PollReque
 	}
 	acked, err := dl.finishAck(ctx, s, tried, began)
 	if err != nil {
-		dl.releaseWithRetry(s.channel, req.Consumer, receiptsOf(tried.deliveries))
+		dl.releaseWithRetry(s.channel, req.Consumer, releaseUnsent, receiptsOf(tried.deliveries))
 		return PollResult{}, err
 	}
 	result := PollResult{Deliveries: tried.deliveries, Acked: &acked}

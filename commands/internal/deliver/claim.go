@@ -42,7 +42,7 @@ func (c *claimJob) newHandover() *handover {
 func (c *claimJob) isFullScan() bool { return c.scanStart == nil }
 
 const claimedColumns = `c.request, c.delivery, c.lease_until, c.message_id, c.origin_id, c.key, c.priority, c.attempt, c.published_at,
-    c.content_type, c.headers, c.payload, c.published_to, c.causes, c.probe_failed, clock_timestamp(),
+    c.content_type, c.headers, c.payload, c.published_to, c.causes, c.probe_failed, c.mark::text, clock_timestamp(),
     coalesce((select greatest(h.restored, h.unrecorded) from leat.home h), 0)`
 
 const claimSQL = `-- commands.claim
@@ -173,14 +173,15 @@ type claimedRow struct {
 	payload                         []byte // nil for a large payload, which is loaded by a separate query
 	causes                          []byte
 	probeFailed                     pgtype.Bool
-	restoreAffectedUpTo             int64 // a database restore may have lost the delivery records of messages up to this ID
+	mark                            pgtype.Text // a leat.mark
+	restoreAffectedUpTo             int64       // a database restore may have lost the delivery records of messages up to this ID
 }
 
 // fields returns the targets for claimedColumns.
 func (c *claimedRow) fields() []any {
 	return []any{
 		&c.waiterNumber, &c.delivery, &c.leaseUntil, &c.id, &c.origin, &c.key, &c.priority, &c.attempt, &c.publishedAt,
-		&c.contentType, &c.headers, &c.payload, &c.sourceChannelID, &c.causes, &c.probeFailed, &c.readAt, &c.restoreAffectedUpTo,
+		&c.contentType, &c.headers, &c.payload, &c.sourceChannelID, &c.causes, &c.probeFailed, &c.mark, &c.readAt, &c.restoreAffectedUpTo,
 	}
 }
 
@@ -218,7 +219,8 @@ func (c *claimedRow) toDelivery(ch core.Channel) (d Delivery, err error) {
 		Headers:         noHeaders,
 		Priority:        int(c.priority),
 		Attempt:         int(c.attempt),
-		Redelivered:     c.attempt > 1 || c.id <= c.restoreAffectedUpTo,
+		Redelivered:     c.attempt > 1 || c.mark.Valid || c.id <= c.restoreAffectedUpTo,
+		Interrupted:     c.mark.String == interrupted,
 		ProbeFailed:     c.probeFailed.Bool,
 		PublishedAt:     c.publishedAt,
 		LeaseUntil:      c.leaseUntil,

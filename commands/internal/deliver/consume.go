@@ -182,6 +182,9 @@ func (c *Consumer) LeaseOutdated() bool {
 	return c.request.Lease == 0 && time.Duration(c.queueLease.Load()) < c.lease
 }
 
+// QueueLease returns the lease of the queue's policy. It reflects a policy change within about a second.
+func (c *Consumer) QueueLease() time.Duration { return time.Duration(c.queueLease.Load()) }
+
 // ProcessingTimeout returns the queue's processing timeout, or 0. It reflects a policy change within about a second.
 func (c *Consumer) ProcessingTimeout() time.Duration {
 	return time.Duration(c.processingTimeout.Load())
@@ -310,7 +313,7 @@ func (c *Consumer) takeDeliveries() ([]Delivery, error) {
 		return nil, w.err
 	}
 	if !c.acceptDeliveries(w) {
-		c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, receiptsOf(w.deliveries))
+		c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, releaseUnsent, receiptsOf(w.deliveries))
 		return nil, nil
 	}
 	return w.deliveries, nil
@@ -423,13 +426,22 @@ func (c *Consumer) Release(ctx context.Context, receipts []string) (SettleResult
 // Snooze is Broker.Snooze for the consumer's queue. Once it returns a result, all its receipts free their prefetch
 // slots, even failed ones.
 func (c *Consumer) Snooze(ctx context.Context, receipts []string, delay time.Duration) (SettleResult, error) {
+	return c.release(ctx, receipts, releaseSent, delay)
+}
+
+// ReleaseUnsent is Release for deliveries that the caller has not passed on to its client, so that they do not count as redelivered.
+func (c *Consumer) ReleaseUnsent(ctx context.Context, receipts []string) (SettleResult, error) {
+	return c.release(ctx, receipts, releaseUnsent, 0)
+}
+
+func (c *Consumer) release(ctx context.Context, receipts []string, action releaseAction, delay time.Duration) (SettleResult, error) {
 	s, err := c.parseSettlement(receipts)
 	if err != nil {
 		return SettleResult{}, err
 	}
 	c.releasesInProgress.Add(1)
 	defer c.releasesInProgress.Add(-1)
-	result, err := c.deliverer.releaseSettlement(ctx, s, delay)
+	result, err := c.deliverer.releaseSettlement(ctx, s, action, delay)
 	if err == nil {
 		c.removeOutstanding(s.receipts)
 	}
@@ -452,17 +464,19 @@ func (c *Consumer) Close() {
 		return
 	}
 	defer c.endCommand()
+	var unsent []domain.Receipt
 	if c.waiter != nil {
-		receipts = append(receipts, receiptsOf(c.dispatcher.withdraw(c.waiter))...)
+		unsent = receiptsOf(c.dispatcher.withdraw(c.waiter))
 	}
-	c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, receipts)
+	c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, releaseSent, receipts)
+	c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, releaseUnsent, unsent)
 	c.deliverer.unregister(c)
 }
 
 // Stop ends deliveries to the consumer, which can still settle the outstanding ones. Call it after Next has returned.
 func (c *Consumer) Stop() {
 	if c.waiter != nil {
-		c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, receiptsOf(c.dispatcher.withdraw(c.waiter)))
+		c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, releaseUnsent, receiptsOf(c.dispatcher.withdraw(c.waiter)))
 		c.waiter = nil
 	}
 	c.deliverer.unregister(c)

@@ -82,7 +82,7 @@ func (c *Consumer) releaseOverduePrefetched() {
 		c.signalWindowChanged()
 	}
 	c.mu.Unlock()
-	c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, overdue)
+	c.deliverer.releaseWithRetry(c.channel, c.request.Consumer, releaseSent, overdue)
 }
 
 // overduePrefetched returns the prefetched messages that are past the client's deadline. The caller holds mu.

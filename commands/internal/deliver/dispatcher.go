@@ -410,7 +410,7 @@ func (d *dispatcher) releaseUndelivered(w *waiter, receipts []domain.Receipt) {
 	d.deliverer.env.Hold()
 	d.pendingReleases.Go(func() {
 		defer d.deliverer.env.Leave()
-		d.deliverer.releaseWithRetry(d.channel, w.req.Consumer, receipts)
+		d.deliverer.releaseWithRetry(d.channel, w.req.Consumer, releaseUnsent, receipts)
 	})
 }
 

@@ -27,9 +27,12 @@ type NackRequest struct {
 	ErrorClass string         // a class in the queue's NonRetryable list dead-letters the message at once
 	Stack      string         // stack trace and chain of causes, of which the log keeps 8 KiB
 	// Requeue is for AMQP: "failed" or "returned", as in RabbitMQ's x-delayed-retry-type. If the queue delays such
-	// retries, that overrides Delay.
+	// retries, that overrides Delay. "interrupted" says that the consumer has stopped, perhaps because of another message.
 	Requeue string
 }
+
+// interrupted is a value of NackRequest.Requeue, and the mark that such a nack leaves on its messages.
+const interrupted = "interrupted"
 
 // nackOutcomes are the possible outcomes of each action. For example, a retry dead-letters
 // a message that has no attempts left.

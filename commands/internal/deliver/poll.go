@@ -41,9 +41,12 @@ type Delivery struct {
 	PublishedAt     time.Time
 	LeaseUntil      time.Time
 	CausedBy        []domain.MessageID // IDs of the messages that caused this one; a copy inherits them from the original
-	// Redelivered says that a consumer may have seen the message. It is also true at the first attempt if the message is
-	// older than the last restore or asynchronous failover of the database, which can lose the record of a delivery.
+	// Redelivered says that a consumer may have seen the message. It is also true at the first attempt after a release or a
+	// recovery, and if the message is older than the last restore or asynchronous failover of the database, which can lose the
+	// record of a delivery.
 	Redelivered bool
+	// Interrupted says that the message has lost an attempt because its consumer stopped (NackRequest.Requeue).
+	Interrupted bool
 	// ProbeFailed says that the message is the probe of a circuit, and that the previous probe of its key has failed.
 	ProbeFailed     bool
 	sourceChannelID domain.ChannelID // ID of the channel PublishedTo, if it differs from this queue

@@ -12,7 +12,15 @@ import (
 
 const releaseSQL = `-- commands.release
 select s.statuses, pg_sequence_last_value('leat.position_seq')
-from leat_core.settle($1, $2, $3, 'release', nullif($4, ''), $5) s`
+from leat_core.settle($1, $2, $3, $6, nullif($4, ''), $5) s`
+
+// releaseAction is an action of leat_core.settle. It decides whether the messages come again as redelivered.
+type releaseAction string
+
+const (
+	releaseSent   releaseAction = "release" // the consumer may have seen the messages
+	releaseUnsent releaseAction = "unsent"  // they have not left the broker
+)
 
 // Release implements commands.Broker.Release, and with a delay commands.Broker.Snooze.
 func (dl *Deliverer) Release(ctx context.Context, req SettleRequest, delay time.Duration) (SettleResult, error) {
@@ -22,11 +30,11 @@ func (dl *Deliverer) Release(ctx context.Context, req SettleRequest, delay time.
 	}
 	defer leave()
 	return dl.settleByName(ctx, req, func(s settlement) (SettleResult, error) {
-		return dl.releaseSettlement(ctx, s, delay)
+		return dl.releaseSettlement(ctx, s, releaseSent, delay)
 	})
 }
 
-func (dl *Deliverer) releaseSettlement(ctx context.Context, s settlement, delay time.Duration) (SettleResult, error) {
+func (dl *Deliverer) releaseSettlement(ctx context.Context, s settlement, action releaseAction, delay time.Duration) (SettleResult, error) {
 	var f check.Faults
 	f.Between(-1, "delay", delay, 0, check.MaxAhead)
 	if err := f.Err(); err != nil {
@@ -36,7 +44,7 @@ func (dl *Deliverer) releaseSettlement(ctx context.Context, s settlement, delay 
 	began := time.Now()
 	job := &settleJob{queue: s.channel.ID, receipts: s.receipts}
 	var result SettleResult
-	err := dl.settle(ctx, job, releaseSQL, []any{s.actor, stmt.Interval(delay)})
+	err := dl.settle(ctx, job, releaseSQL, []any{s.actor, stmt.Interval(delay), string(action)})
 	if err == nil {
 		result, err = dl.buildSettleResult(ctx, s, job.statuses, job.position, outcomeReleased)
 	}
@@ -86,7 +94,7 @@ const (
 
 // releaseWithRetry releases messages of a consumer that went away. After an error it tries again
 // for a while.
-func (dl *Deliverer) releaseWithRetry(ch core.Channel, consumer string, receipts []domain.Receipt) {
+func (dl *Deliverer) releaseWithRetry(ch core.Channel, consumer string, action releaseAction, receipts []domain.Receipt) {
 	if len(receipts) == 0 {
 		return
 	}
@@ -94,7 +102,7 @@ func (dl *Deliverer) releaseWithRetry(ch core.Channel, consumer string, receipts
 	defer cancel()
 	dl.rewindScan(ch.ID, receipts)
 	for {
-		err := dl.releaseWithoutOutcomes(ctx, ch.ID, receipts, consumer)
+		err := dl.releaseWithoutOutcomes(ctx, ch.ID, receipts, consumer, action)
 		if err == nil {
 			dl.rewindScan(ch.ID, receipts)
 			dl.env.Notifier.Committed(ch.ID)
@@ -120,12 +128,12 @@ func (dl *Deliverer) releaseWithRetry(ch core.Channel, consumer string, receipts
 
 // releaseWithoutOutcomes releases messages, and does not report on each receipt.
 func (dl *Deliverer) releaseWithoutOutcomes(
-	ctx context.Context, queue domain.ChannelID, receipts []domain.Receipt, actor string,
+	ctx context.Context, queue domain.ChannelID, receipts []domain.Receipt, actor string, action releaseAction,
 ) error {
 	deliveries, messages := receiptColumns(receipts)
 	var (
 		statuses []receiptStatus
 		position domain.Position
 	)
-	return stmt.QueryRow(ctx, dl.env.Pool, releaseSQL, []any{queue, deliveries, messages, actor, stmt.Interval(0)}, &statuses, &position)
+	return stmt.QueryRow(ctx, dl.env.Pool, releaseSQL, []any{queue, deliveries, messages, actor, stmt.Interval(0), string(action)}, &statuses, &position)
 }

@@ -160,7 +160,7 @@ func (dl *Deliverer) releaseOrphanedLeases(ctx context.Context, ch core.Channel,
 // releaseInChunks releases any number of messages.
 func (dl *Deliverer) releaseInChunks(ctx context.Context, ch core.Channel, actor string, receipts []domain.Receipt) (released int, err error) {
 	for part := range slices.Chunk(receipts, check.MaxReceipts) {
-		result, err := dl.releaseSettlement(ctx, settlement{channel: ch, actor: actor, receipts: part}, 0)
+		result, err := dl.releaseSettlement(ctx, settlement{channel: ch, actor: actor, receipts: part}, releaseSent, 0)
 		if err != nil {
 			return released, err
 		}

@@ -156,7 +156,7 @@ func (d *dispatcher) removeTimedOut(w *waiter) bool {
 
 // removeAndRelease removes a waiter whose caller went away, and releases its messages.
 func (d *dispatcher) removeAndRelease(w *waiter) {
-	d.deliverer.releaseWithRetry(d.channel, w.req.Consumer, receiptsOf(d.withdraw(w)))
+	d.deliverer.releaseWithRetry(d.channel, w.req.Consumer, releaseUnsent, receiptsOf(d.withdraw(w)))
 }
 
 // withdraw removes a waiting consumer, and returns any messages already leased to it. If a claim for it is
