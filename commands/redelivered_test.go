@@ -47,7 +47,7 @@ func TestRedeliveredWithoutAnAttempt(t *testing.T) {
 		require.NoError(t, err)
 		_, err = b.Nack(t.Context(), commands.NackRequest{SettleRequest: settle(name, got[2]), Action: commands.DeadLetterAction})
 		require.NoError(t, err)
-		_, err = b.Recover(t.Context(), commands.RecoverRequest{DeadLetters: commands.DeadLetters{Queue: name, All: true}})
+		_, err = b.Recover(t.Context(), commands.RecoverRequest{Queue: name, All: true})
 		require.NoError(t, err)
 		_, err = b.Nack(t.Context(), commands.NackRequest{SettleRequest: settle(name, got[3]), Delay: new(time.Duration), Requeue: "interrupted"})
 		require.NoError(t, err)

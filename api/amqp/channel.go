@@ -150,7 +150,7 @@ func (ch *channel) handleAfterFlush(m codec.Method) error {
 		return ch.handleTxRollback()
 	case *codec.ChannelClose:
 		ch.connection.removeChannel(ch)
-		ch.stopAndRequeue(false)
+		ch.stopAndRequeue()
 		return ch.reply(false, &codec.ChannelCloseOK{})
 	default:
 		return newFault(commandInvalid, "clients cannot send this method on a channel")
@@ -197,7 +197,7 @@ func (ch *channel) closeWithFault(f *fault) {
 	ch.mu.Unlock()
 	if !closing {
 		ch.connection.sendMethod(ch.id, &codec.ChannelClose{ReplyCode: f.code, ReplyText: f.Error(), ClassID: f.method.Class, MethodID: f.method.Method})
-		ch.stopAndRequeue(false)
+		ch.stopAndRequeue()
 	}
 }
 
@@ -218,7 +218,7 @@ func (ch *channel) closeOnAckTimeout(timeout time.Duration) {
 		<-c.ended
 	}
 	ch.connection.sendMethod(ch.id, &codec.ChannelClose{ReplyCode: f.code, ReplyText: f.Error()})
-	ch.requeueUnsettled(failed, false)
+	ch.requeueUnsettled(failed)
 }
 
 // handleWhileClosing discards the methods that arrive on a channel that the broker has closed. The client may be closing it at the
@@ -227,16 +227,15 @@ func (ch *channel) handleWhileClosing(m codec.Method) error {
 	switch m.(type) {
 	case *codec.ChannelCloseOK:
 		ch.connection.removeChannel(ch)
-		ch.stopAndRequeue(false) // finish the cleanup of a channel that was closed for a processing timeout
+		ch.stopAndRequeue() // finish the cleanup of a channel that was closed for a processing timeout
 	case *codec.ChannelClose:
 		return ch.reply(false, &codec.ChannelCloseOK{})
 	}
 	return nil
 }
 
-// stopAndRequeue stops the channel's consumers and requeues its unsettled messages. lost says that the connection has ended
-// without a close from either side.
-func (ch *channel) stopAndRequeue(lost bool) {
+// stopAndRequeue stops the channel's consumers and requeues its unsettled messages.
+func (ch *channel) stopAndRequeue() {
 	ch.flushHeldRejects()
 	ch.mu.Lock()
 	consumers := append(slices.Collect(maps.Values(ch.consumers)), ch.cancelledConsumers...)
@@ -255,7 +254,7 @@ func (ch *channel) stopAndRequeue(lost bool) {
 	if ch.tx != nil {
 		ch.rollbackTransaction()
 	}
-	ch.requeueUnsettled(failed, lost)
+	ch.requeueUnsettled(failed)
 	for _, c := range consumers {
 		c.close()
 	}
@@ -308,7 +307,7 @@ func (ch *channel) handleBasicRecover(requeue bool, resp codec.Method) error {
 	if !requeue {
 		return newFault(notImplemented, "requeue=false")
 	}
-	ch.requeueUnsettled(returned, false)
+	ch.requeueUnsettled(returned)
 	return ch.reply(resp == nil, resp)
 }
 

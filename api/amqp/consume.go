@@ -177,7 +177,7 @@ func (c *consumer) deliverLoop(from *commands.Consumer) error {
 		prefetch := limit + ahead
 		wait := idleWaitTimeout
 		// Wait here if the prefetch window is full for a reason that the underlying queue consumer cannot see: the AMQP
-		// channel's global prefetch, or unacked messages whose leases were revoked.
+		// channel's global prefetch, unacked messages whose leases were revoked, or another consumer's isolated delivery.
 		if room == 0 && (limit < c.prefetch || ahead == 0 && len(from.Outstanding()) < limit) {
 			found, err := c.awaitSlotOrCheckQueue()
 			if err != nil || c.ctx.Err() != nil {
@@ -196,19 +196,20 @@ func (c *consumer) deliverLoop(from *commands.Consumer) error {
 		if isTemporary(err) {
 			continue // no busy loop: Next backs off before it returns the same error again
 		}
-		if err == nil {
-			err = c.connection.authorizeConsume(c.queueChannelName) // check again, because the right to consume may have been revoked
-		}
 		if err != nil {
+			return err
+		}
+		if err := c.connection.authorizeConsume(c.queueChannelName); err != nil { // check again, because the right may have been revoked
+			_ = c.releaseUnsent(from, c.toOutgoing(deliveries)) // if this fails, closing the consumer releases them
 			return err
 		}
 		now := time.Now()
 		ahead = int(min(float64(count)*readAheadWindow.Seconds()/now.Sub(last).Seconds(), maxReadAhead))
 		last = now
 		count = len(deliveries)
-		if unsent := c.deliver(c.toOutgoing(deliveries), slowClientThreshold); len(unsent) > 0 {
+		if all, err := c.deliverBatch(from, deliveries); !all {
 			ahead = 0
-			if err := c.releaseUnsent(from, unsent); err != nil || c.ctx.Err() != nil {
+			if err != nil || c.ctx.Err() != nil {
 				return err
 			}
 		}
@@ -216,12 +217,15 @@ func (c *consumer) deliverLoop(from *commands.Consumer) error {
 }
 
 func (c *consumer) releaseUnsent(from *commands.Consumer, unsent []outgoingMessage) error {
+	if len(unsent) == 0 {
+		return nil
+	}
 	list := make([]settlement, len(unsent))
 	for i := range unsent {
 		list[i].unackedDelivery = unsent[i].unackedDelivery
 	}
 	return c.connection.retrySettle(func(ctx context.Context) error {
-		return c.settleEvenIfExpired(ctx, list, func() error { return lostLeaseAsError(from.Release(ctx, receiptStrings(list))) })
+		return c.settleEvenIfExpired(ctx, list, func() error { return lostLeaseAsError(from.ReleaseUnsent(ctx, receiptStrings(list))) })
 	})
 }
 

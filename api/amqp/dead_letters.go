@@ -2,6 +2,7 @@ package amqp
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"leat/api/access"
@@ -111,6 +112,17 @@ func deathCount(death codec.Table) int64 {
 		return int64(n)
 	}
 	return 1
+}
+
+// hasFailedIn reports whether a message has died in a queue after a delivery. One that comes back from an error queue is a
+// new copy, so only its history of deaths shows that a consumer has had it.
+func hasFailedIn(headers codec.Table, queue string) bool {
+	deaths, _ := headers.Get(deathHistoryHeader).([]any)
+	return slices.ContainsFunc(deaths, func(one any) bool {
+		death, _ := one.(codec.Table)
+		reason, _ := death.Get("reason").(string)
+		return death.Get("queue") == queue && (reason == reasonRejected || reason == "retries_exhausted" || reason == "non_retryable")
+	})
 }
 
 func isQuorum(queue commands.Declared) bool {

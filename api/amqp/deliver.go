@@ -16,7 +16,7 @@ func (c *consumer) toOutgoing(deliveries []commands.Delivery) []outgoingMessage 
 		list[i] = outgoingMessage{
 			unackedDelivery: unackedDelivery{source: &c.deliverySource, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers,
 			priority: d.Priority, redelivered: d.Redelivered, publishedTo: d.PublishedTo, routingKey: d.RoutingKey, payload: d.Payload,
-			fromQuorumQueue: c.onQuorumQueue, attempt: d.Attempt, id: d.MessageID, causedBy: d.CausedBy,
+			fromQuorumQueue: c.onQuorumQueue, fromOwnQueue: c.usesPolicy, attempt: d.Attempt, id: d.MessageID, causedBy: d.CausedBy,
 		}
 	}
 	return list
@@ -32,6 +32,7 @@ type outgoingMessage struct {
 	priority             int
 	redelivered          bool // the redelivered flag; prepareProperties may set it
 	fromQuorumQueue      bool // the queue is a quorum queue
+	fromOwnQueue         bool // the queue was not declared over AMQP
 	attempt              int
 	publishedTo          string // the Leat channel that the message was published to
 	exchange, routingKey string // exchange and routing key; prepareProperties sets the exchange, and may replace the key
@@ -119,6 +120,9 @@ func (c *consumer) prefetchAndFreeSlots() (limit, room int) {
 
 // freeSlotCount returns the number of free slots in the prefetch window. The caller holds the channel's mu.
 func (c *consumer) freeSlotCount() int {
+	if c.yieldsToIsolation() {
+		return 0
+	}
 	room := c.prefetch - c.unackedCount - c.settledInTx
 	if ch := c.channel; ch.globalPrefetch > 0 && !c.noAck {
 		shared := ch.globalPrefetch - len(ch.unacked) - ch.settledInTx
@@ -133,10 +137,17 @@ func (c *consumer) freeSlotCount() int {
 // wakeConsumers wakes the consumers after prefetch slots were freed. The caller holds mu.
 func (ch *channel) wakeConsumers() {
 	for _, c := range ch.consumers {
-		select {
-		case c.settleSignal <- struct{}{}:
-		default:
-		}
+		c.wake()
+	}
+	if c := ch.connection.isolating.Load(); c != nil { // it waits for the settlements of all channels
+		c.wake()
+	}
+}
+
+func (c *consumer) wake() {
+	select {
+	case c.settleSignal <- struct{}{}:
+	default:
 	}
 }
 

@@ -54,6 +54,7 @@ func (ch *channel) handleBasicGet(m *codec.BasicGet) error {
 	message := outgoingMessage{
 		unackedDelivery: unackedDelivery{source: from, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers, priority: d.Priority,
 		publishedTo: d.PublishedTo, routingKey: d.RoutingKey, redelivered: d.Redelivered, fromQuorumQueue: isQuorum(found), attempt: d.Attempt, causedBy: d.CausedBy,
+		fromOwnQueue: found.AMQP == nil,
 	}
 	properties := c.prepareProperties(&message)
 	c.out.send(maxUnsentReplyBytes, func(b []byte) []byte {

@@ -207,6 +207,9 @@ func (c *connection) encodeProperties(m *outgoingMessage) ([]byte, error) {
 	p.Headers.Delete(api.CausedByHeader) // a user's header of this name must not be mistaken for recorded causes
 	c.readdress(table, m)
 	c.addXDeathHeaders(&p, table, m)
+	if m.fromOwnQueue && hasFailedIn(table, m.source.queueChannelName) {
+		m.redelivered = true
+	}
 	if m.fromQuorumQueue {
 		addDeliveryCount(&p, table, m)
 	}

@@ -8,7 +8,8 @@ import (
 // On a queue that was not declared over AMQP, a requeue is a failed attempt, and waits for the queue's backoff. But a worker
 // that stops also gives back the deliveries that it has only prefetched, and AMQP does not say which of them a handler has seen.
 // This file tells the two apart. Of the deliveries that go back together, only the oldest of each queue fails, and the others
-// are released. A message that makes its worker stop is the oldest sooner or later, so it still becomes a dead letter.
+// are released, whether the worker has closed its connection or lost it. A message that makes its worker stop is the oldest sooner
+// or later, so it still becomes a dead letter. isolate.go keeps sound messages from dying in its place.
 
 // Before pika cancels a consumer, it sends a basic.reject for each delivery in its buffer. So a reject is held back until
 // it is clear whether a cancel follows.
@@ -122,7 +123,7 @@ func (ch *channel) giveBack(s channelSettlement) {
 		if r.charged == nil {
 			r.charged = map[string]bool{}
 		}
-		r.charged[queue] = true
+		s.kind, r.charged[queue] = interrupted, true
 	}
 	ch.record(s)
 }
@@ -137,10 +138,8 @@ func (ch *channel) hasUnackedBefore(tag uint64) bool {
 	return false
 }
 
-// requeueUnsettled requeues the client's unsettled messages. how is the kind for queues that were declared over AMQP. If the
-// connection was lost, the worker may have crashed on any of the messages, so they all lose an attempt. Even then only the
-// oldest waits, or the others would come back together with a poison message, and die with it.
-func (ch *channel) requeueUnsettled(how settlementKind, lost bool) {
+// requeueUnsettled requeues the client's unsettled messages. how is the kind for queues that were declared over AMQP.
+func (ch *channel) requeueUnsettled(how settlementKind) {
 	by := map[*deliverySource][]settlement{}
 	charged := map[string]bool{}
 	ch.mu.Lock()
@@ -149,8 +148,8 @@ func (ch *channel) requeueUnsettled(how settlementKind, lost bool) {
 		switch queue := s.source.queueChannelName; {
 		case !s.source.usesPolicy:
 		case !charged[queue]:
-			s.kind, charged[queue] = retried, true
-		case !lost:
+			s.kind, charged[queue] = interrupted, true
+		default:
 			s.kind = released
 		}
 		by[s.source] = append(by[s.source], s)

@@ -14,21 +14,21 @@ import (
 // transaction collects the settlements.
 func TestRejectsAroundACancel(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct{ script, retried, released string }{
-		"no cancel follows":       {"reject:1 reject:2 pause:", "1 2", ""},
-		"pika stops":              {"ack:1 reject:2 reject:3 cancel:a reject:4", "2", "3 4"},
-		"a handler has raised":    {"reject:2 reject:3 cancel:a reject:4 reject:5 reject:6 cancel:b", "", "2 3 4 5 6"},
-		"each queue has a first":  {"reject:1 reject:2 reject:3 reject:4 cancel:a reject:5 reject:6 cancel:b", "1 5", "2 3 4 6"},
-		"failures before a pause": {"reject:1 reject:2 pause: reject:3 reject:4 cancel:a", "1 2 3", "4"},
-		"failures before an ack":  {"reject:1 reject:2 ack:3 reject:4 cancel:a", "1 2 4", ""},
-		"nacks are failures":      {"nack:1 nack:2 cancel:a", "1 2", ""},
-		"another consumer's":      {"reject:1 reject:2 cancel:b", "1 2", ""},
-		"the client reads on":     {"reject:1 reject:2 deliver:a reject:7 cancel:a", "1 2", "7"},
-		"work after the cancel":   {"cancel:a nack:1 ack:2 nack:3 nack:4", "1 3", "4"},
+	for name, c := range map[string]struct{ script, retried, interrupted, released string }{
+		"no cancel follows":       {"reject:1 reject:2 pause:", "1 2", "", ""},
+		"pika stops":              {"ack:1 reject:2 reject:3 cancel:a reject:4", "", "2", "3 4"},
+		"a handler has raised":    {"reject:2 reject:3 cancel:a reject:4 reject:5 reject:6 cancel:b", "", "", "2 3 4 5 6"},
+		"each queue has a first":  {"reject:1 reject:2 reject:3 reject:4 cancel:a reject:5 reject:6 cancel:b", "", "1 5", "2 3 4 6"},
+		"failures before a pause": {"reject:1 reject:2 pause: reject:3 reject:4 cancel:a", "1 2", "3", "4"},
+		"failures before an ack":  {"reject:1 reject:2 ack:3 reject:4 cancel:a", "1 2", "4", ""},
+		"nacks are failures":      {"nack:1 nack:2 cancel:a", "1 2", "", ""},
+		"another consumer's":      {"reject:1 reject:2 cancel:b", "1 2", "", ""},
+		"the client reads on":     {"reject:1 reject:2 deliver:a reject:7 cancel:a", "1 2", "", "7"},
+		"work after the cancel":   {"cancel:a nack:1 ack:2 nack:3 nack:4", "", "1 3", "4"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				ch := newChannel(nil, 1)
+				ch := newChannel(&connection{}, 1)
 				ch.beginTransaction()
 				for _, tag := range []string{"a", "b"} {
 					ch.consumers[tag] = &consumer{deliverySource: deliverySource{queueChannelName: tag, handle: queueHandle{}, usesPolicy: true}, stop: func() {}}
@@ -41,6 +41,7 @@ func TestRejectsAroundACancel(t *testing.T) {
 					tags[s.kind] = append(tags[s.kind], strconv.FormatUint(s.tag, 10))
 				}
 				require.Equal(t, c.retried, strings.Join(tags[retried], " "))
+				require.Equal(t, c.interrupted, strings.Join(tags[interrupted], " "))
 				require.Equal(t, c.released, strings.Join(tags[released], " "))
 			})
 		})

@@ -26,6 +26,16 @@ func (b broker) declareNative(t *testing.T, queue, mode string, maxDeliveries in
 	publish(t, b.channel(t), "", queue, texts(bodies...)...)
 }
 
+// dialSocket also returns the socket, whose Close ends the connection as a crash of the client does.
+func (b broker) dialSocket(t *testing.T) (*rabbit.Connection, net.Conn) {
+	t.Helper()
+	socket, err := new(net.Dialer).DialContext(t.Context(), "tcp", b.address)
+	require.NoError(t, err)
+	conn, err := rabbit.Open(socket, rabbit.Config{SASL: []rabbit.Authentication{&rabbit.PlainAuth{Username: "guest", Password: "guest"}}, Vhost: "/"})
+	require.NoError(t, err)
+	return conn, socket
+}
+
 // awaitStates waits until the messages of a queue have these states and numbers of attempts.
 func (b broker) awaitStates(t *testing.T, queue, want string) {
 	t.Helper()
@@ -98,13 +108,11 @@ func TestRequeuesFollowTheRetryPolicy(t *testing.T) {
 	})
 	run("a connection is lost", func(t *testing.T, _ scene) {
 		b.declareNative(t, "crashing", "standard", 5, "1", "2")
-		socket, err := new(net.Dialer).DialContext(t.Context(), "tcp", b.address)
-		require.NoError(t, err)
-		conn, err := rabbit.Open(socket, rabbit.Config{SASL: []rabbit.Authentication{&rabbit.PlainAuth{Username: "guest", Password: "guest"}}, Vhost: "/"})
-		require.NoError(t, err)
+		conn, socket := b.dialSocket(t)
 		s := scene{open(t, conn), t}
 		s.expect(s.listen("crashing", 0, nil), "1", "2")
 		require.NoError(t, socket.Close())
-		b.awaitStates(t, "crashing", "delayed:1 ready:1")
+		b.awaitStates(t, "crashing", "delayed:1 ready:0")
+		require.True(t, scene{b.channel(t), t}.get("crashing").Redelivered)
 	})
 }

@@ -14,12 +14,13 @@ import (
 type settlementKind int
 
 const (
-	acked    settlementKind = iota
-	returned                // requeued at its original position, by basic.nack or basic.recover; the attempt counts
-	failed                  // likewise, by basic.reject or the end of the channel; only delayed retry tells the two apart
-	retried                 // takes the place of both on a queue that was not declared over AMQP; waits for its backoff
-	released                // on such a queue, given back by a worker that stops; the attempt does not count
-	rejected                // the message becomes a dead letter
+	acked       settlementKind = iota
+	returned                   // requeued at its original position, by basic.nack or basic.recover; the attempt counts
+	failed                     // likewise, by basic.reject or the end of the channel; only delayed retry tells the two apart
+	retried                    // takes the place of both on a queue that was not declared over AMQP; waits for its backoff
+	interrupted                // like retried, for the oldest delivery of a worker that stops
+	released                   // on such a queue, given back by a worker that stops; the attempt does not count
+	rejected                   // the message becomes a dead letter
 )
 
 func (k settlementKind) requeues() bool { return k != acked && k != rejected }
@@ -244,7 +245,7 @@ func (s *deliverySource) storeByKind(all []settlement) {
 	}
 	// Releases come first, so that a circuit which a failure opens holds those messages. Rejects come last, because a dead letter
 	// that is routed back to the queue must follow the requeued messages.
-	for _, how := range []settlementKind{released, returned, failed, retried, acked, rejected} {
+	for _, how := range []settlementKind{released, returned, failed, retried, interrupted, acked, rejected} {
 		list := by[how]
 		retry := s.connection.retrySettle
 		if how == acked { // acks need no per-attempt timeout here, because their batch has its own deadline
@@ -299,6 +300,9 @@ func nackRequestOf(how settlementKind, request commands.SettleRequest) commands.
 	}
 	if how == retried {
 		return commands.NackRequest{SettleRequest: request, Action: commands.RetryAction}
+	}
+	if how == interrupted {
+		return commands.NackRequest{SettleRequest: request, Action: commands.RetryAction, Requeue: "interrupted"}
 	}
 	nack := commands.NackRequest{SettleRequest: request, Action: commands.RetryAction, Delay: new(time.Duration), Requeue: "failed"}
 	if how == returned {
