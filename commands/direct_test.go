@@ -68,6 +68,8 @@ func TestDirectDeliveryEqualsAClaim_Long(t *testing.T) {
 			require.Equal(t, time.Hour, got[0].LeaseUntil.Sub(got[0].PublishedAt))
 			b.verify()
 
+			_, err := consumer.ReleaseUnsent(t.Context(), receipts(got)) // so that the claim is a first delivery too
+			require.NoError(t, err)
 			consumer.Close()
 			claimed := b.receive("q", len(got))
 			for i := range claimed {
