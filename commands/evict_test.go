@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
@@ -24,6 +25,16 @@ func (b broker) keepOpen(sql string, args ...any) pgx.Tx {
 	_, err = tx.Exec(ctx, sql, args...)
 	require.NoError(b.t, err, sql)
 	return tx
+}
+
+// keepOldSnapshot holds a snapshot until the test ends, as pg_dump would.
+func keepOldSnapshot(t *testing.T, pool *pgxpool.Pool) {
+	t.Helper()
+	holder, err := pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, holder.Rollback(ctx)) })
+	_, err = holder.Exec(ctx, `select`)
+	require.NoError(t, err)
 }
 
 // waitingPayloads returns the payloads of the ready and delayed messages of the queue q, oldest first.
@@ -133,11 +144,7 @@ func TestEvictionRaisesTheFloorPastEndedDelays(t *testing.T) {
 func TestEvictionsCostNothingUnderAnOldSnapshot_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{"limit_messages": 1000, "overflow": "dropOldest"}', 'test')`)
-	holder, err := pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, holder.Rollback(ctx)) })
-	_, err = holder.Exec(ctx, `select`)
-	require.NoError(t, err)
+	keepOldSnapshot(t, pool)
 	const publish = `select leat.publish('q', 'x')`
 	requireFlatAfter(t, pool, 2, func(thousands int) {
 		for range thousands {
@@ -241,11 +248,7 @@ func TestEvictionFindsARetryBelowTheRaisedBound(t *testing.T) {
 func TestEvictingARetryCostsTheSame_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{"limit_messages": 1, "overflow": "dropOldest"}', 'test')`)
-	holder, err := pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, holder.Rollback(ctx)) })
-	_, err = holder.Exec(ctx, `select`)
-	require.NoError(t, err)
+	keepOldSnapshot(t, pool)
 	setLimit := func(n int) {
 		exec(t, pool, `update leat.channels set limit_messages = $1`, n)
 	}
