@@ -72,7 +72,7 @@ func TestUpgradeStepsCoverEachRelease(t *testing.T) {
 	changelog := clitest.ReadFile(t, "../../../../CHANGELOG.md")
 	for _, version := range versions[:2] {
 		link := "(UPGRADING.md#" + strings.ReplaceAll(version, ".", "") + ")"
-		assert.True(t, strings.Contains(changelog, link), "CHANGELOG.md lacks a link to %s", link)
+		assert.NotZero(t, strings.Count(changelog, link), "CHANGELOG.md lacks a link to %s", link)
 	}
 }
 
