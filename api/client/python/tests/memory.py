@@ -30,6 +30,7 @@ def peak_megabytes(reader: Driver) -> int:
 
 
 def measure(s: Stage) -> None:
+    s.may_fork = False  # a forked process shares memory with its parent
     do, batches = s.channel.partition(".")[0], MEGABYTES // BATCH_MEGABYTES
     s.declare("stream" if do == "subscribe" else "queue", **({} if do == "subscribe" else {"lease": "10m"}))
     s.publish("", until=str(s.gate))

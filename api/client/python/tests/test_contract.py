@@ -29,15 +29,17 @@ from typing import Any, TypeVar
 import psycopg
 import pytest
 from conftest import LEAT, Broker
+from forks import Forked
 from network import Network
 
 import leat
 
 HERE = Path(__file__).parent
+PYTHON_DRIVER: list[str | Path] = [sys.executable, HERE / "driver.py"]
 DRIVERS: dict[str, list[str | Path]] = {
     "go": [LEAT.with_name("clients") / "driver"],
-    "python": [sys.executable, HERE / "driver.py", "sync"],
-    "asyncio": [sys.executable, HERE / "driver.py", "async"],
+    "python": [*PYTHON_DRIVER, "sync"],
+    "asyncio": [*PYTHON_DRIVER, "async"],
     "typescript": ["node", HERE.parents[1] / "typescript/dist/tests/driver.js"],
 }
 CLIENTS = os.environ.get("LEAT_CLIENTS", ",".join(DRIVERS)).split(",")
@@ -47,10 +49,12 @@ T = TypeVar("T")
 
 
 def eventually(condition: Callable[[], T], seconds: float = 60) -> T:
-    deadline = time.monotonic() + seconds
+    """Waits for a condition. Most conditions ask the broker, so a long wait asks less often, and leaves the CPU to it."""
+    deadline, pause = time.monotonic() + seconds, 0.05
     while not (result := condition()):
         assert time.monotonic() < deadline, "waited in vain"
-        time.sleep(0.05)
+        time.sleep(pause)
+        pause = min(pause * 1.25, 0.4)
     return result
 
 
@@ -67,8 +71,12 @@ def is_retried(job: dict[str, Any], request: bytes) -> bool:
 class Driver:
     """A running job."""
 
-    def __init__(self, command: list[str | Path], log: Path, environment: dict[str, str]) -> None:
+    def __init__(self, command: list[str | Path], log: Path, environment: dict[str, str], forked: bool) -> None:
         self.out, self.err = log.with_suffix(".out"), log.with_suffix(".err")
+        self.process: Forked | subprocess.Popen[bytes]
+        if forked:
+            self.process = Forked([str(argument) for argument in command[len(PYTHON_DRIVER) :]], self.out, self.err)
+            return
         with self.out.open("w") as out, self.err.open("w") as err:
             self.process = subprocess.Popen(command, stdout=out, stderr=err, env=os.environ | environment)
 
@@ -87,7 +95,10 @@ class Driver:
     def freeze(self) -> None:
         """Suspends the process, and waits for that: its other threads run on until one has handled the signal."""
         self.process.send_signal(signal.SIGSTOP)
-        os.waitpid(self.process.pid, os.WUNTRACED)
+        if isinstance(self.process, Forked):
+            self.process.wait_until_stopped()
+        else:
+            os.waitpid(self.process.pid, os.WUNTRACED)
 
     def thaw(self) -> None:
         self.process.send_signal(signal.SIGCONT)
@@ -109,6 +120,8 @@ class Stage:
         self.networks: list[Network] = []
         self.environment: dict[str, str] = {}
         """additional variables for the drivers"""
+        self.may_fork = True
+        """whether Python's drivers may be forked, instead of starting an interpreter of their own"""
         self.scenario = ""
         self.closing = ExitStack()
 
@@ -123,7 +136,9 @@ class Stage:
             network.may_cut = lambda request: is_retried(job | options, request)
             job["url"] = network.url
         command = [*DRIVERS[self.client], json.dumps(job | options)]
-        self.drivers.append(Driver(command, self.folder / f"{self.client}-{len(self.drivers)}", self.environment))
+        forked = self.may_fork and not self.environment and command[: len(PYTHON_DRIVER)] == PYTHON_DRIVER
+        log = self.folder / f"{self.client}-{len(self.drivers)}"
+        self.drivers.append(Driver(command, log, self.environment, forked))
         return self.drivers[-1]
 
     def heal(self) -> None:
