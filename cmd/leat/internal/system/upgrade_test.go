@@ -2,7 +2,9 @@ package system
 
 import (
 	"os"
+	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -21,7 +23,6 @@ func TestUpgradeCrashedDataFolder(t *testing.T) {
 		folder := clitest.DataFolder(t)
 		old := serveRelease(t, program, "--data", folder)
 		data := old.fill()
-		logsProgress := old.SQL(`select to_regclass('leat.archive_restore')`) != "" // formats 1 and 2 do not log relay progress
 		last, hasHome := old.SQL(`select max(position) from leat.events`), old.SQL(`select to_regclass('leat.home')`) != ""
 		unlogged := old.SQL(`select relpersistence from pg_class where oid = 'leat.queue_runs'::regclass`) == "u"
 		old.SQL(`create table carts ()`)
@@ -30,10 +31,6 @@ func TestUpgradeCrashedDataFolder(t *testing.T) {
 			handedOver = "" // the login for applications is no superuser, so these tables are an operator's
 		}
 		clitest.KillEverything(t, old.Process, folder)
-
-		restored, notes := restoreArchive(t, data.archive)
-		require.Equal(t, !logsProgress, strings.Contains(notes, "These relays start again at the first row"), notes)
-		data.checkState(serveProcess(t, "--database-url", restored), "epoch")
 
 		broker := serveProcess(t, "--data", folder)
 		if unlogged { // this release's deliveries were not durable, so the crash may have lost some
@@ -46,8 +43,6 @@ func TestUpgradeCrashedDataFolder(t *testing.T) {
 		require.Equal(t, handedOver, broker.SQL(ownedByApplicationsSQL))
 		require.Equal(t, "f", broker.SQL(`select pg_has_role('leat_application', 'leat', 'member')`))
 		data.check(broker)
-		restored, _ = restoreArchive(t, data.archive) // now with files of both releases, and an erasure
-		verifyRestored(t, restored, "--expect", data.digest)
 	})
 }
 
@@ -63,52 +58,82 @@ create materialized view public.backlog as select count(*) from leat.queue_messa
 create function public.enqueue(body bytea) returns bigint begin atomic select leat.publish('new', body); end;
 create function leat.dequeue() returns text begin atomic select convert_from(payload, 'UTF8') from leat.poll('new', 1); end;`
 
+// TestUpgradeDatabase is the one test that runs on every release, so it has every kind of stored data. For formatReleases, which lack
+// several kinds, the other upgrade tests take the place of useFolder.
 func TestUpgradeDatabase(t *testing.T) {
 	t.Parallel()
 	forReleases(t, allReleases(t), func(t *testing.T, program string) {
-		url := dbtest.URL(dbtest.NewEmpty(t))
-		old := serveRelease(t, program, "--database-url", url)
-		data := old.fill()
-		old.SQL(applicationSQL)
-		application := old.SQL(`select application_name from pg_stat_activity where datname = current_database() and application_name ~ '^leat(/|$)'`)
-
-		before := old.SQL(schemaLinesSQL)
-		if old.SQL(`select 1 from pg_proc where proname = 'redrive_all'`) != "" {
-			old.SQL(`create view public.redriven as select * from leat.redrive_all('a', 'b')`)
-			for _, dryRun := range []string{"--dry-run=true", "--dry-run=false"} {
-				require.Contains(t, command(t.Context(), "", "migrate", dryRun, "--database-url", url).Errs, "view public.redriven depends on leat.redrive_all(")
-			}
-			old.SQL(`drop view public.redriven`)
+		version := path.Base(t.Name())
+		tables, withRows := upgradeBesideOldBroker(t, program)
+		if slices.Index(allReleases(t), version) < slices.Index(allReleases(t), "1.4.0") {
+			return
 		}
-		planned := command(t.Context(), "", "migrate", "--dry-run", "--database-url", url)
-		require.Equal(t, exitOK, planned.Code, planned.Errs)
-		if strings.Contains(planned.Out, "would go from") { // no migration is planned if the old release already has the current schema
-			require.Regexp(t, `(?s)\.sql\n.*tables would be locked.* leat\.events`, planned.Out)
+		folder := useFolder(t, program)
+		folder.check(t)
+		if version == lastVersion(t) {
+			requireEveryKind(t, tables, slices.Concat(withRows, folder.tables))
 		}
-		refused := filepath.Join(t.TempDir(), "refused.yml")
-		clitest.WriteFile(t, refused, `channels: {jobs: {kind: stream}}`)
-		require.Contains(t, command(t.Context(), "", clitest.ServeArgs("--database-url", url, "--config", refused)...).Errs, "channels.jobs.kind")
-		killUpgrade(t, url)
-		require.Equal(t, before, old.SQL(schemaLinesSQL))
-		old.cli("verify")
-
-		const versionSQL, digestSQL = `select max(version_id) from leat.schema_versions`, `select digest from leat.sql_functions`
-		version, digest := old.SQL(versionSQL), old.SQL(digestSQL)
-		broker := serveProcess(t, "--database-url", url)
-		if broker.SQL(digestSQL) != digest {
-			require.NotEqual(t, version, broker.SQL(versionSQL), "the functions differ from the release: add a migration, so that it cannot restore its own")
-			requireRefusedAtOnce(t, url, application)
-			requireFenced(t, old, url)
-		}
-		fresh := clitest.InDatabase(t, dbtest.URL(dbtest.New(t)), schemaLinesSQL)
-		require.Equal(t, fresh, broker.SQL(schemaLinesSQL))
-		data.check(broker)
-
-		require.Equal(t, "3", broker.SQL(`refresh materialized view backlog; select count(*) from failures where died_at is not null`))
-		require.Equal(t, "t", broker.SQL(`select count = (select count(*) from leat.queue_messages) from backlog`))
-		require.Equal(t, "3", broker.SQL(`set role pg_monitor; select public.enqueue('7'); select count(*) from leat.dead_letters`))
-		require.Equal(t, "7", broker.SQL(`set role pg_monitor; select leat.dequeue()`))
 	})
+}
+
+// upgradeBesideOldBroker fills a database, restores its archive, and upgrades it while the release's broker runs. It returns the
+// release's tables, and those of them that had rows.
+func upgradeBesideOldBroker(t *testing.T, program string) (tables, withRows []string) {
+	url := dbtest.URL(dbtest.NewEmpty(t))
+	old := serveRelease(t, program, "--database-url", url)
+	data := old.fill()
+	tables, withRows = strings.Fields(old.SQL(durableTablesSQL)), tablesWithRows(old.Process)
+	restored, notes := restoreArchive(t, data.archive)
+	logsProgress := old.SQL(`select to_regclass('leat.archive_restore')`) != "" // formats 1 and 2 do not log relay progress
+	require.Equal(t, !logsProgress, strings.Contains(notes, "These relays start again at the first row"), notes)
+	onRestored := serveProcess(t, "--database-url", restored)
+	data.checkState(onRestored, "epoch")
+	onRestored.Stop(syscall.SIGTERM)
+
+	old.SQL(applicationSQL)
+	application := old.SQL(`select application_name from pg_stat_activity where datname = current_database() and application_name ~ '^leat(/|$)'`)
+
+	before := old.SQL(schemaLinesSQL)
+	if old.SQL(`select 1 from pg_proc where proname = 'redrive_all'`) != "" {
+		old.SQL(`create view public.redriven as select * from leat.redrive_all('a', 'b')`)
+		for _, dryRun := range []string{"--dry-run=true", "--dry-run=false"} {
+			require.Contains(t, command(t.Context(), "", "migrate", dryRun, "--database-url", url).Errs, "view public.redriven depends on leat.redrive_all(")
+		}
+		old.SQL(`drop view public.redriven`)
+	}
+	planned := command(t.Context(), "", "migrate", "--dry-run", "--database-url", url)
+	require.Equal(t, exitOK, planned.Code, planned.Errs)
+	if strings.Contains(planned.Out, "would go from") { // no migration is planned if the old release already has the current schema
+		require.Regexp(t, `(?s)\.sql\n.*tables would be locked.* leat\.events`, planned.Out)
+	}
+	refused := filepath.Join(t.TempDir(), "refused.yml")
+	clitest.WriteFile(t, refused, `channels: {jobs: {kind: stream}}`)
+	require.Contains(t, command(t.Context(), "", clitest.ServeArgs("--database-url", url, "--config", refused)...).Errs, "channels.jobs.kind")
+	killUpgrade(t, url)
+	require.Equal(t, before, old.SQL(schemaLinesSQL))
+	old.cli("verify")
+
+	const versionSQL, digestSQL = `select max(version_id) from leat.schema_versions`, `select digest from leat.sql_functions`
+	version, digest := old.SQL(versionSQL), old.SQL(digestSQL)
+	broker := serveProcess(t, "--database-url", url)
+	if broker.SQL(digestSQL) != digest {
+		require.NotEqual(t, version, broker.SQL(versionSQL), "the functions differ from the release: add a migration, so that it cannot restore its own")
+		requireRefusedAtOnce(t, url, application)
+		requireFenced(t, old, url)
+	}
+	fresh := clitest.InDatabase(t, dbtest.URL(dbtest.New(t)), schemaLinesSQL)
+	require.Equal(t, fresh, broker.SQL(schemaLinesSQL))
+	data.check(broker)
+
+	require.Equal(t, "3", broker.SQL(`refresh materialized view backlog; select count(*) from failures where died_at is not null`))
+	require.Equal(t, "t", broker.SQL(`select count = (select count(*) from leat.queue_messages) from backlog`))
+	require.Equal(t, "3", broker.SQL(`set role pg_monitor; select public.enqueue('7'); select count(*) from leat.dead_letters`))
+	require.Equal(t, "7", broker.SQL(`set role pg_monitor; select leat.dequeue()`))
+	broker.Stop(syscall.SIGTERM)
+
+	restored, _ = restoreArchive(t, data.archive) // now with files of both releases, and an erasure
+	verifyRestored(t, restored, "--expect", data.digest)
+	return tables, withRows
 }
 
 // schemaLinesSQL describes tables, views and indexes, whatever the order of their columns.
