@@ -87,9 +87,9 @@ LINTER := go run -race=false github.com/golangci/golangci-lint/v2/cmd/golangci-l
 # The other Go modules, whose dependencies stay out of Leat's.
 MODULES = $(patsubst ./%/go.mod,%,$(shell find . -mindepth 2 -name go.mod -not -path './bin/*' -not -path '*/testdata/*' -not -path '*/node_modules/*' -not -path './_try/*'))
 
-# make test RACE=-race uses the race detector, as .ci/run all does. The long runs always use it, if there is a C compiler.
+# make test RACE=-race uses the race detector. The long runs always use it, if there is a C compiler.
 RACE ?=
-test-full torture: RACE = $(shell command -v $${CC:-cc} >/dev/null 2>&1 && echo -race)
+test-race test-full torture: RACE = $(shell command -v $${CC:-cc} >/dev/null 2>&1 && echo -race)
 
 # go test runs one package for each processor. Tests also wait, so several of a package run at once.
 GO_TEST   = .ci/go test -vet=off -parallel=4
@@ -99,12 +99,13 @@ RACE_TEST = $(if $(RACE),CGO_ENABLED=1) $(GO_TEST) $(RACE)
 # tests too. Of the package's tests, only the concurrent ones use RACE.
 SYSTEM     := ./cmd/leat/internal/system
 CONCURRENT := ^Test(Torture|VersionsAreLinearizable)$$
+UPGRADES   := ^Test(Upgrade|ArchiveOfOldAndNewPrograms|RestoreOfAnEarlierReleasesDump)
 
 # The packages that compute most come first. Those that test timeouts then run with little beside them.
 IN_PROCESS = ./commands ./api/http ./cmd/leat/internal/cli ./api/amqp ./replication ./queries ./eventstore ./projections ./api/server \
 	$(filter-out %/internal/system $(if $(LONG),,%/internal/compare),$(patsubst $(shell go list -m)/%,./%,$(shell go list -find ./...)))
 
-# These test SQL, file formats and one command after another, so make test leaves out the race detector for them.
+# These test SQL, file formats and one command after another, so make test-race leaves them out.
 SEQUENTIAL := ./projections ./queries ./migrations ./eventstore/archive% ./cmd/%
 
 # Only go test -v names the tests that have passed. SUMMARY counts them, and hides their output unless TESTFLAGS asks for it.
@@ -144,12 +145,7 @@ check: wal2json build ## lint and test what has changed since the upstream branc
 test: SHELL := bash
 test: wal2json ## run the in-process tests against a real PostgreSQL, and two walks with the real binary
 	$(if $(PKG),,@echo 'On two cores, the tests take about 8 minutes, or 13 if they have to be compiled first.')
-ifeq ($(if $(PKG),,$(RACE)),)
 	@set -o pipefail; $(call in_process,$(RACE_TEST),$(or $(PKG),$(IN_PROCESS))) | $(SUMMARY)
-else
-	@set -o pipefail; { status=0; $(call in_process,$(RACE_TEST),$(filter-out $(SEQUENTIAL),$(IN_PROCESS))) || status=$$?; \
-		$(call in_process,$(GO_TEST),$(filter $(SEQUENTIAL),$(IN_PROCESS))) && exit $$status; } | $(SUMMARY)
-endif
 
 .PHONY: lint
 lint: ## check the code and its format without running it
@@ -200,27 +196,31 @@ image: postgres ## build the Dockerfile with buildah on stand-ins for its base i
 ##@ Before a merge or a release
 
 .PHONY: ci
-ci: ## run what CI runs for every change; .ci/run all checks a release
+ci: ## run what CI runs for every change; .ci/run all adds the other parts of the release check
 	.ci/run
+
+.PHONY: test-race
+test-race: SHELL := bash
+test-race: wal2json ## run the in-process tests of concurrent code with the race detector
+	@set -o pipefail; $(call in_process,$(RACE_TEST),$(filter-out $(SEQUENTIAL),$(IN_PROCESS))) | $(SUMMARY)
 
 .PHONY: test-cost
 test-cost: postgres ## run the tests that count blocks and locks in a grown database
 	@$(GO_TEST) -timeout=20m -run '_Cost$$' $(TESTFLAGS) $(call having,Test\w+_Cost)
 
 .PHONY: test-system test-servers test-program test-concurrent
-test-system: test-servers test-program test-concurrent ## run the tests that start, kill or upgrade processes
+test-system: test-servers test-program test-concurrent test-upgrade ## run the tests that start, kill or upgrade processes
 test-servers: wal2json
 	@$(RACE_TEST) -timeout=20m -run '_System$$' $(TESTFLAGS) $(call having,Test\w+_System)
-# The timeout only ends a run that hangs. The upgrade tests run once for each release, so a healthy run keeps getting longer.
 test-program: postgres
-	@$(GO_TEST) -timeout=1h -skip '$(CONCURRENT)' $(TESTFLAGS) $(SYSTEM)
+	@$(GO_TEST) -timeout=1h -skip '$(CONCURRENT)|$(UPGRADES)' $(TESTFLAGS) $(SYSTEM)
 test-concurrent: postgres
 	@$(RACE_TEST) -timeout=20m -run '$(CONCURRENT)' $(TESTFLAGS) $(SYSTEM)
 
-# The test of mirrors is left to test-system, because it always builds 1.4.0.
+# The timeout only ends a run that hangs. The first run on a machine also builds the releases.
 .PHONY: test-upgrade
-test-upgrade: postgres ## run the system tests that upgrade from each release; RELEASES=last takes only the last
-	@$(GO_TEST) -timeout=20m -run '^Test(Upgrade|ArchiveOfOldAndNewPrograms)' -skip '^TestUpgradeKeepsMirrorsOfARestoredDatabase$$' $(TESTFLAGS) $(SYSTEM)
+test-upgrade: postgres ## run the system tests that upgrade from earlier releases; RELEASES=last takes only the last
+	@$(GO_TEST) -timeout=2h -run '$(UPGRADES)' $(TESTFLAGS) $(SYSTEM)
 
 ##@ Console, clients and examples
 

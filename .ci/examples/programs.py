@@ -21,7 +21,7 @@ def run(*command: str | Path, cwd: Path = ROOT) -> str:
 
 
 def unchecked(what: str) -> None:
-    print(f"smoke: not run: {what}", flush=True)
+    print(f"NOT CHECKED: {what}", flush=True)
     run(ROOT / ".ci/unchecked", what)
 
 

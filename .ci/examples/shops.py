@@ -197,7 +197,7 @@ def chosen(examples: Path, names: list[str]) -> list[Path]:
     return [folder for name, folder in folders.items() if name in (names or folders)]
 
 
-def main(release: bool, faults: bool, only_lint: bool, names: list[str]) -> bool:
+def main(release: bool, faults: bool, only_lint: bool, no_lint: bool, names: list[str]) -> bool:
     if faults:
         return all_pass({f"finding {name}": partial(find_planted, name) for name in FAULTS})
     folders = chosen(upgraded_release() if release else EXAMPLES, names)
@@ -206,8 +206,9 @@ def main(release: bool, faults: bool, only_lint: bool, names: list[str]) -> bool
     if only_lint:
         return passes("lint", partial(lint, folders))
     checks: Checks = {f"{folder.name}: trial": partial(run_trial, folder, install(folder)) for folder in folders}
-    if not release:
+    if not release and not no_lint:
         checks["lint"] = partial(lint, folders)
+    if not release:
         checks |= {f"{folder.name}: ../shop run": partial(try_as_a_reader, folder) for folder in folders[-1:]}
     checks |= {f"{folder.name}: tests": partial(run, folder, SHOP, "test") for folder in folders}
     return all_pass(checks)
@@ -218,6 +219,7 @@ if __name__ == "__main__":
     parser.add_argument("--release", action="store_true")
     parser.add_argument("--faults", action="store_true")
     parser.add_argument("--lint", action="store_true", dest="only_lint")
+    parser.add_argument("--no-lint", action="store_true")
     parser.add_argument("names", nargs="*")
     arguments = parser.parse_args()
     with nullcontext() if arguments.only_lint else sandbox():

@@ -77,7 +77,7 @@ try {
 await fetch('/got', { method: 'POST', body: JSON.stringify(got) })
 </script>`
 
-const skip = !browser && process.env.CI !== 'true' && 'there is no browser'
+const skip = !browser && process.env.CI !== 'true' && 'NOT CHECKED: there is no browser'
 
 test('a page publishes, consumes and subscribes', { skip }, async () => {
   assert(browser, 'there is no browser')
