@@ -217,10 +217,14 @@ test-program: postgres
 test-concurrent: postgres
 	@$(RACE_TEST) -timeout=20m -run '$(CONCURRENT)' $(TESTFLAGS) $(SYSTEM)
 
+# These upgrade tests do not follow RELEASES, so each selection leaves out those that belong to the other.
+NOT_FOR_last    := ^TestUpgrade(ContinuesAnOpenCircuit|KeepsMirrorsOfARestoredDatabase)$$
+NOT_FOR_earlier := ^TestUpgrade(Pause|StopsRunningBrokers)$$
+
 # The timeout only ends a run that hangs. The first run on a machine also builds the releases.
 .PHONY: test-upgrade
 test-upgrade: postgres ## run the system tests that upgrade from earlier releases; RELEASES=last takes only the last
-	@$(GO_TEST) -timeout=2h -run '$(UPGRADES)' $(TESTFLAGS) $(SYSTEM)
+	@$(GO_TEST) -timeout=2h -run '$(UPGRADES)' -skip '$(NOT_FOR_$(RELEASES))' $(TESTFLAGS) $(SYSTEM)
 
 ##@ Console, clients and examples
 

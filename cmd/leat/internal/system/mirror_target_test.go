@@ -362,7 +362,7 @@ func TestMirrorsOfACopy(t *testing.T) {
 // A database that an earlier release has restored is production by now, so the upgrade leaves its mirrors running.
 func TestUpgradeKeepsMirrorsOfARestoredDatabase(t *testing.T) {
 	t.Parallel()
-	program := filepath.Join(releaseFolder(t, selected(t, "1.4.0")[0]), "leat")
+	program := filepath.Join(releaseFolder(t, "1.4.0"), "leat")
 	pool, kafka := dbtest.NewEmpty(t), newKafkaTopic(t, 1)
 	old := serveRelease(t, program, "--database-url", dbtest.URL(pool))
 	old.cli("channel", "declare", "s", "--kind", "stream")

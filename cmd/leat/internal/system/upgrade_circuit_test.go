@@ -15,7 +15,7 @@ import (
 // Release 1.7.0 recorded neither skipped dead letters, nor the places of corrections, nor the times of held messages.
 func TestUpgradeContinuesAnOpenCircuit(t *testing.T) {
 	t.Parallel()
-	program := filepath.Join(releaseFolder(t, selected(t, "1.7.0")[0]), "leat")
+	program := filepath.Join(releaseFolder(t, "1.7.0"), "leat")
 	url := dbtest.URL(dbtest.NewEmpty(t))
 	old := serveRelease(t, program, "--database-url", url)
 	reject := func() api.Delivery {

@@ -125,7 +125,7 @@ func (f usedFolder) check(t *testing.T) {
 
 	broker := serveProcess(t, f.serve...)
 	admin := as(broker, "ann")
-	leat := func(args ...string) string { return broker.Leat(append(args, "--token-file", f.tokenFile)...) }
+	leat := func(args ...string) { broker.Leat(append(args, "--token-file", f.tokenFile)...) }
 	for path, before := range f.responses {
 		assertWithin(t, path, clitest.Decode[any](t, before), clitest.Decode[any](t, admin.Get(path)), "epoch", "position")
 	}

@@ -38,7 +38,7 @@ const (
 // under load. The pause is the longest time that any worker went without a publish confirmation from either broker.
 func TestUpgradePause(t *testing.T) {
 	t.Parallel()
-	last := selected(t, lastVersion(t))[0]
+	last := lastVersion(t)
 	program := filepath.Join(lastRelease(t), "leat")
 	clitest.Program(t) // build the binary now, so that compiling it does not disturb the measurement
 	for size := range strings.SplitSeq(cmp.Or(*upgradeMessages, "1000"), ",") {

@@ -42,22 +42,14 @@ func releaseFolder(t *testing.T, version string) string {
 	return strings.TrimSpace(outputOf(t, "../../../../.ci/released", version))
 }
 
-// selected returns those of the versions that the variable RELEASES selects. If there are none, it skips the test.
-func selected(t *testing.T, versions ...string) []string {
-	t.Helper()
-	require.Subset(t, allReleases(t), versions)
-	chosen := strings.Fields(outputOf(t, "../../../../.ci/released"))
-	chosen = slices.DeleteFunc(chosen, func(version string) bool { return !slices.Contains(versions, version) })
-	if len(chosen) == 0 {
-		t.Skipf("RELEASES selects none of %v", versions)
-	}
-	return chosen
-}
-
-// forReleases runs a subtest with the program of each of these releases, if it is selected.
+// forReleases runs a subtest with the program of each of these releases, as far as the variable RELEASES selects it.
 func forReleases(t *testing.T, versions []string, test func(t *testing.T, program string)) {
 	t.Helper()
-	for _, version := range selected(t, versions...) {
+	require.Subset(t, allReleases(t), versions)
+	selected := strings.Fields(outputOf(t, "../../../../.ci/released"))
+	selected = slices.DeleteFunc(selected, func(version string) bool { return !slices.Contains(versions, version) })
+	require.NotEmpty(t, selected)
+	for _, version := range selected {
 		t.Run(version, func(t *testing.T) {
 			t.Parallel()
 			test(t, filepath.Join(releaseFolder(t, version), "leat"))

@@ -208,7 +208,6 @@ func requireFenced(t *testing.T, old releasedBroker, url string) {
 
 func TestUpgradeStopsRunningBrokers(t *testing.T) {
 	t.Parallel()
-	selected(t, lastVersion(t)) // it needs no release, so one of the two selections is enough
 	broker := serveProcess(t, "--database-url", dbtest.URL(dbtest.New(t)))
 	broker.SQL(`insert into leat.schema_versions (version_id, is_applied, checksum) values (9999, true, 'of a later release')`)
 	require.NotEqual(t, exitOK, broker.Wait())
