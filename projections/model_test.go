@@ -216,6 +216,10 @@ func (m *model) sweep(t *rapid.T) {
 	}
 	for _, message := range died {
 		m.die(t, message)
+		// A poll expires only the first messages of a key, and their circuit then holds the later ones before the sweep sees them.
+		if slices.ContainsFunc(died, func(earlier *modelMessage) bool { return earlier.key == message.key && earlier.id < message.id }) {
+			message.failed = len(m.found(t, `select message_id from leat.dead_letters where message_id = $1 and reason = 'circuit_open'`, message.id)) == 0
+		}
 	}
 }
 
@@ -498,6 +502,10 @@ func (m *model) settle(t *rapid.T, what string) {
 	}
 	for _, message := range died {
 		m.die(t, message)
+		// A poll expires only the first messages of a key, and their circuit then holds the later ones before the sweep sees them.
+		if slices.ContainsFunc(died, func(earlier *modelMessage) bool { return earlier.key == message.key && earlier.id < message.id }) {
+			message.failed = len(m.found(t, `select message_id from leat.dead_letters where message_id = $1 and reason = 'circuit_open'`, message.id)) == 0
+		}
 	}
 	if swept { // the retry delay after an expired lease is tiny in this test, so it is already over
 		m.sweep(t)
