@@ -128,6 +128,10 @@ func TestUnknownVHostIsRefused(t *testing.T) {
 	clerk.expect(401, "PUT /api/queues/filed/q", "{}")
 	clerk.expect(401, "PUT /api/queues/shpo/q", "{}")
 	clerk.broker = b.broker
+	require.Eventually(t, func() bool { // until the other broker has heard of the first user, it admits everybody
+		_, err := b.connect("/")
+		return err != nil
+	}, timeout, 10*time.Millisecond)
 	refused(clerk, "filed")
 	admin.expect(204, "PUT /api/permissions/fresh/clerk", `{"configure":"","write":"","read":".*"}`)
 	clerk.in("fresh")
