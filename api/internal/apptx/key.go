@@ -32,6 +32,7 @@ type Entry struct {
 	role             role     // of the first key
 	shared           []string // rows that stand for the message too, unless a note says that they belong to another
 	sharedIfRecalled []string // rows that do so only with a recall's mark
+	inStream         []string // the shared row that is a parked message's key in its stream
 }
 
 // MessageEntry returns the entry for the key of a message. Without a kind, it leaves out the message's own ID, which could
@@ -66,7 +67,8 @@ func MessageEntry(kind string, m handled.Message) Entry {
 		e.sharedIfRecalled = []string{inChannel}
 	}
 	if f.parkedFrom != "" {
-		e.shared = append(e.shared, origin+"@"+f.parkedFrom)
+		e.inStream = []string{origin + "@" + f.parkedFrom}
+		e.shared = append(e.shared, e.inStream...)
 	}
 	return e
 }
@@ -162,7 +164,8 @@ func (e Entry) rows() (rows []row) {
 		add(e.shared, sharedRow, "", true)
 		return rows
 	}
-	add(e.Keys[:1], e.role, "", false) // stops the original, should that come later
+	add(e.Keys[:1], e.role, "", false) // these two stop the original, should that come later
+	add(e.inStream, sharedRow, "", false)
 	add(e.Keys[:1], e.role, "#"+mark, true)
 	add(slices.Concat(e.sharedIfRecalled, e.shared), sharedRow, "#"+mark, true)
 	return rows

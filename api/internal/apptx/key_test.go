@@ -64,6 +64,10 @@ func TestMessageKeys(t *testing.T) {
 		"parked by two points":      {processed: messages{parkedBy("p", 2), parkedBy("q", 3)}, skipped: messages{inStream, parkedBy("p", 4)}},
 		"parked after its effect":   {processed: messages{inStream, copyIn("a", 2)}, skipped: messages{parkedBy("p", 3)}},
 		"an earlier Go worker":      {earlier: []string{"1"}, processed: messages{recalled("a", 4)}, skipped: messages{copyIn("a", 2), copyIn("b", 3), original}},
+		"parked and recalled": {
+			processed: messages{with(copyIn("parked", 3), `{"leat-parked": {"stream": "orders", "point": "p"}, "leat-recall": "9"}`)},
+			skipped:   messages{inStream, parkedBy("p", 2)},
+		},
 		"an earlier Python worker": {
 			earlier:   []string{"1@errors", "2"},
 			processed: messages{copyIn("errors", 3, "b rejected 1 1 errors")},

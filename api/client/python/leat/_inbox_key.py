@@ -17,6 +17,8 @@ class Row(NamedTuple):
     role: Role = "exclusive"
     decides: bool = True
     """whether the message is new only if this row is"""
+    parked: bool = False
+    """whether this is the key that a parked message has in its stream"""
 
 
 def rows_of(message: Message | None, key: str | None) -> list[Row]:
@@ -27,7 +29,8 @@ def rows_of(message: Message | None, key: str | None) -> list[Row]:
     if not recalled:
         return [first, *others]
     marked = [Row(f"{row.text}#{mark}", row.role) for row in (first, *others) if row is first or row.role == "shared"]
-    return [first._replace(decides=False), *marked]  # the unmarked key stops the original, should that come later
+    # The unmarked keys stop the original, should that come later.
+    return [row._replace(decides=False) for row in (first, *others) if row is first or row.parked] + marked
 
 
 def message_rows(message: Message, recalled: bool) -> list[Row]:
@@ -49,7 +52,7 @@ def message_rows(message: Message, recalled: bool) -> list[Row]:
     match message.headers.get("leat-parked"):
         case {"stream": str(stream), "point": str(point)} if stream and point and stream != channel:
             if not lines:
-                shared.append(Row(f"{origin}@{stream}", "shared"))
+                shared.append(Row(f"{origin}@{stream}", "shared", parked=True))
             lines.append(f"parked {point} {stream}")
     if not lines:
         return [Row(in_channel, "exclusive" if message.stream else "copy"), *own]

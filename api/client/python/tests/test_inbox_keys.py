@@ -105,6 +105,20 @@ def each_point_parks_its_own_copy(s: Stage) -> None:
     assert drain(in_another_client(parking), model) == 2
 
 
+def a_recalled_parked_copy_stops_the_replay(s: Stage) -> None:
+    model, parking = ReadModel(s), queue(s, "parking")
+    [origin] = s.publish("apply")
+    s.call("PUT", "streams/{name}/points/p", {"from": "earliest"})
+    s.call("PATCH", "streams/{name}/points/p", {"maxAttempts": 1, "parkIn": parking.channel})
+    s.call("POST", "streams/{name}/points/p/fail", {"offset": 0})
+    [copy] = parking.call("POST", "queues/{name}/poll", {"wait": "20s"})["deliveries"]
+    parking.call("POST", "queues/{name}/ack", {"receipts": [copy["receipt"]]})
+    recall = {"source": parking.channel, "target": parking.channel, "ids": [copy["messageId"]]}
+    s.api.call("POST", "/v1/republishes", recall)
+    assert drain(parking, model) == 1
+    assert model.sql(f"select message from {{0}}.leat_inbox where message = '{origin}@{s.channel}'")
+
+
 def process_as_in_1_14(queue: Stage, model: ReadModel, action: str) -> int:
     """Writes the rows that this client of release 1.14.0 wrote for the next message, and settles that. Returns its id."""
     [delivery] = queue.call("POST", "queues/{name}/poll", {"wait": "20s"})["deliveries"]
@@ -156,6 +170,7 @@ def rows_of_1_14_prevent_a_repeat(s: Stage) -> None:
         each_failure_is_a_message_of_its_own,
         a_retry_loop_keeps_the_key,
         each_point_parks_its_own_copy,
+        a_recalled_parked_copy_stops_the_replay,
         rows_of_1_14_prevent_a_repeat,
     ],
 )

@@ -14,6 +14,8 @@ export interface InboxRow {
   role: 'exclusive' | 'origin' | 'copy' | 'shared'
   /** Whether the message is new only if this row is. */
   decides: boolean
+  /** Whether this is the key that a parked message has in its stream. */
+  parked?: boolean
 }
 
 /** An element of the header leat-deaths. */
@@ -43,7 +45,8 @@ export async function rowsOf(message: Message, key?: string): Promise<InboxRow[]
   }
   const [first, ...others] = rows as [InboxRow, ...InboxRow[]]
   const marked = [first, ...others.filter(({ role }) => role === 'shared')].map(({ text, role }) => row(`${text}#${mark}`, role))
-  return [{ ...first, decides: false }, ...marked] // the unmarked key stops the original, should that come later
+  const unmarked = [first, ...others.filter(({ parked }) => parked)] // these stop the original, should that come later
+  return [...unmarked.map((key) => ({ ...key, decides: false })), ...marked]
 }
 
 /** Resolves to a message's key, its own id if that is a copy's, and the rows that it shares with other messages. */
@@ -64,7 +67,7 @@ async function messageRows(message: Message): Promise<InboxRow[]> {
   const parked = headers?.['leat-parked'] as { stream?: unknown; point?: unknown } | undefined
   if (parked && isText(parked.stream) && isText(parked.point) && parked.stream !== channel) {
     if (lines.length === 0) {
-      shared.push(row(`${origin}@${parked.stream}`, 'shared'))
+      shared.push({ ...row(`${origin}@${parked.stream}`, 'shared'), parked: true })
     }
     lines.push(`parked ${parked.point} ${parked.stream}`)
   }
