@@ -199,7 +199,7 @@ func TestNormalUser_System(t *testing.T) {
 func TestClosedParent_System(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root")
+		t.Skip("NOT CHECKED: needs root")
 	}
 	parent := tempDir(t)
 	require.NoError(t, os.Chmod(parent, 0o700))
