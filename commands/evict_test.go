@@ -244,6 +244,20 @@ func TestEvictionFindsARetryBelowTheRaisedBound(t *testing.T) {
 	b.verify()
 }
 
+func TestVerifyShowsAWrongBoundOfBackoffs(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", spec.Standard, evicting(2))
+	b.publishTexts("q", "", "failed")
+	failed := b.poll(commands.PollRequest{Queue: "q"})[0]
+	b.failFor(time.Hour, "q", failed)
+	exec(t, b.pool, `update leat.queue_sizes set first_backoff = first_backoff + 7`)
+	require.Equal(t, []string{"7"},
+		texts(t, b.pool, `select ((v.view -> 'firstBackoff')::bigint - (v.log -> 'firstBackoff')::bigint)::text from leat_core.verify_views() v`))
+	exec(t, b.pool, `select leat_core.mend_sizes()`)
+	b.verify()
+}
+
 // An eviction reads neither the other retries, nor the messages that were delayed on purpose, nor the backoffs that an old snapshot keeps.
 func TestEvictingARetryCostsTheSame_Cost(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)

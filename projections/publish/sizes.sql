@@ -139,9 +139,10 @@ $$;
 -- Returns the queues with a limit whose size or first_backoff in leat.queue_sizes is wrong, with the right values. The noted
 -- size is null if that table has no row of the queue.
 create function leat_core.wrong_sizes()
-returns table (channel_id integer, messages bigint, bytes bigint, noted_messages bigint, noted_bytes bigint, first_backoff bigint)
+returns table (channel_id integer, messages bigint, bytes bigint, noted_messages bigint, noted_bytes bigint, first_backoff bigint,
+    noted_first_backoff bigint)
 language sql stable as $$
-    select c.id, w.messages, w.bytes, s.messages, s.bytes, w.first_backoff
+    select c.id, w.messages, w.bytes, s.messages, s.bytes, w.first_backoff, s.first_backoff
     from leat.channels c
     cross join lateral (
         select coalesce(sum(cardinality(r.ids)), 0)::bigint as messages,

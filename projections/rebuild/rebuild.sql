@@ -142,8 +142,8 @@ begin
        -- The state closing has no event, so it cannot be compared with the log.
        or (c.state <> 'closing' and (f.state, f.message_id, f.probe_at) is distinct from (c.state, c.message_id, c.probe_at))
     union all
-    select 0, w.channel_id, jsonb_build_object('waiting', w.messages, 'waitingBytes', w.bytes),
-        jsonb_build_object('waiting', w.noted_messages, 'waitingBytes', w.noted_bytes)
+    select 0, w.channel_id, jsonb_build_object('waiting', w.messages, 'waitingBytes', w.bytes, 'firstBackoff', w.first_backoff),
+        jsonb_build_object('waiting', w.noted_messages, 'waitingBytes', w.noted_bytes, 'firstBackoff', w.noted_first_backoff)
     from leat_core.wrong_sizes() w
     union all
     select s.* from leat_core.verify_streams() s where not use_checkpoint
