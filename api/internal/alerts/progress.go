@@ -249,14 +249,15 @@ func (f *failures) messages(b *queries.Backlog) int64 {
 }
 
 // unsuccessful returns how many messages are being retried while no attempt succeeds. recentAcks are those within the time Recent.
-// It is 0 where most messages have just succeeded, and the others await their first retry.
+// It is 0 where most messages have just succeeded, and the others await their first retry, and where nothing has failed since the last ack.
 func (f *failures) unsuccessful(b *queries.Backlog, s sample, recentAcks int64) int64 {
 	messages := f.messages(b)
 	failing := f.failedAgain || messages > f.acked || f.attempts > messages
+	succeededLast := f.acked > 0 && !f.found
 	switch {
 	case f.looping && failing && f.last < Recent:
 		return messages
-	case s.awaitsRetries(b) && (failing || recentAcks == 0):
+	case s.awaitsRetries(b) && (failing || recentAcks == 0 && !succeededLast):
 		return retried(b)
 	default:
 		return 0

@@ -93,6 +93,8 @@ func TestUnsuccessfulQueues(t *testing.T) {
 		"first retries after acks":    {inFlight, afterAcks(2), nil, 0},
 		"failed retries after acks":   {inFlight, afterAcks(4), nil, 1},
 		"an ack after the failures":   {inFlight, slices.Concat(afterAcks(0), once(1, minute{Failed: 9, Waiting: 2})), nil, 0},
+		"idle after a later ack":      {inFlight, slices.Concat(once(15, minute{Acked: 900, Waiting: 2}), once(35, minute{Failed: 2, Waiting: 2})), nil, 0},
+		"idle after a later failure":  {inFlight, once(15, minute{Acked: 900, Failed: 2, FailedAfterAck: 2, Waiting: 2}), nil, 1},
 		"a paused queue":              {queries.Backlog{FailedWaiting: 2, Paused: true}, afterAcks(4), nil, 0},
 		"an outage that has an alert": {inFlight, during(0, 6, minute{Failed: 2, Waiting: 2}), nil, 0},
 		"a retry loop":                {queries.Backlog{ForwardsDead: true}, loop, []queries.Death{{Copies: 2}}, 1},
