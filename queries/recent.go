@@ -120,11 +120,13 @@ func (q *Queries) CommonestErrors(ctx context.Context, queues []string) (map[str
 type Delays struct {
 	Queue        string
 	Postponed    bool           // some were snoozed or rescheduled, and none waits for the end of a backoff
-	BackoffEnded *time.Duration // since the end of the latest backoff of a message that is still queued; 0 while it lasts, nil if there is none
+	BackoffEnded *time.Duration // since the end of the latest backoff of a message that is still queued; 0 while it lasts, nil if there is none since the last ack
 }
 
-// A message is postponed if a consumer snoozes it, or an operator changes its due time. Either replaces an earlier backoff.
-// So its last event, apart from those of its present attempt, says what it has waited for.
+// A message is postponed if a consumer snoozes it, or an operator changes its due time. Either replaces an earlier backoff, but making
+// it due at once only cuts that short. So its last event, apart from a new priority and its present attempt, says what it has waited for.
+//
+// Acks can list very many messages. Instead of searching them, the query ignores the delays that ended before the last ack.
 const recentDelaysSQL = `-- queries.RecentDelays
 select c.name,
        coalesce(d.postponed and (d.backoff_end > statement_timestamp()) is not true, false),
@@ -134,13 +136,27 @@ join leat.channels c on c.name = n.name and c.deleted_at is null
 cross join lateral (
     select bool_or(m.postponed) as postponed, max(m.due_at) filter (where not m.postponed) as backoff_end
     from (
-        select distinct on (i.id) e.kind, e.due_at, e.kind = 'message.altered' and e.due_at > e.at as postponed
-        from (select e.* ` + fromNewestBatchesSQL + ` limit 200) e
-        cross join unnest(e.message_ids) i (id)
-        where e.kind not in ('message.delivered', 'message.extended', 'message.released') -- kinds: leases + message.released
-        order by i.id, e.position desc
+        select distinct on (e.id) e.kind, e.due_at, e.acked_at,
+               e.kind = 'message.altered' and not (e.retry or e.by_hand and e.due_at = e.at and lag(e.kind) over message <> 'message.altered') as postponed
+        from (
+            select i.id, e.position, e.kind, e.at, e.due_at, e.acked_at, e.by_hand, e.retry,
+                   lag(e.due_at) over (partition by i.id order by e.position) as earlier_due_at
+            from (
+                select e.position, e.kind, e.at, e.due_at, e.message_ids,
+                       e.kind = 'message.altered' and e.data is null as by_hand,
+                       e.data -> 'retry' is not null as retry,
+                       max(e.at) filter (where e.kind = 'message.acked') over () as acked_at
+                from (select e.* ` + fromNewestBatchesSQL + ` limit 200) e
+            ) e
+            cross join unnest(e.message_ids) i (id)
+            where e.kind not in ('message.delivered', 'message.extended', 'message.released', 'message.acked', 'message.copied') -- kinds: leases + message.released + message.acked + message.copied
+        ) e
+        where not (e.by_hand and e.due_at = greatest(e.at, e.earlier_due_at)) -- only a new priority
+        window message as (partition by e.id order by e.position)
+        order by e.id, e.position desc
     ) m
     where m.kind in ('message.retried', 'message.lease_expired', 'message.altered') -- kinds: fails - message.dead_lettered + message.altered
+      and m.due_at > coalesce(m.acked_at, '-infinity')
 ) d`
 
 // RecentDelays describes the delays of each queue. It samples their last 200 events.

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
+	"leat/eventstore/domain"
 )
 
 // letBackoffsPass is letPass that also ages due times and the skips of schedules. Leases stay as they are.
@@ -100,6 +101,70 @@ func TestOutageOutlastsItsBackoff(t *testing.T) {
 		s.must(200, "POST", "/v1/queues/"+queue+"/ack", `{`+held[queue]+`}`)
 	}
 	require.Empty(t, s.overview("").Alerts)
+}
+
+// A new priority neither begins nor ends a backoff. A new due time ends one only if there was one.
+func TestAlteredMessagesAndBackoffs(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	patch := func(queue string, id domain.MessageID, bodies ...string) {
+		for _, body := range bodies {
+			s.must(200, "PATCH", "/v1/queues/"+queue+"/messages/"+id.String(), body)
+		}
+	}
+	failTwo := func(queue, delay string) domain.MessageID {
+		s.declare(queue, `{}`)
+		first := s.publish(queue, `{"payload":1},{"payload":2}`)
+		s.must(200, "POST", "/v1/queues/"+queue+"/nack", fmt.Sprintf(`{%s,"delay":%q}`, s.hold(queue, 2), delay))
+		return first
+	}
+	failOne := func(queue string) domain.MessageID {
+		s.declare(queue, `{}`)
+		id := s.publish(queue, `{"payload":1}`)
+		s.settleNext(queue, 1, "nack", `,"delay":"1h"`)
+		return id
+	}
+	failTwo("slow", "0s")
+	s.hold("slow", 2)
+	due := failTwo("due", "0s")
+	cutShort := failTwo("cut-short", "30m")
+	patch("urgent", failOne("urgent"), `{"priority":3}`, `{"priority":4}`)
+	patch("rescheduled", failOne("rescheduled"), `{"delay":"2h"}`, `{"priority":3}`)
+	s.declare("snoozed", `{}`)
+	for _, last := range [][2]string{{"ack", ""}, {"release", `,"delay":"1h"`}} { // the backoff of an acked message does not count
+		s.publish("snoozed", `{"payload":1}`)
+		s.settleNext("snoozed", 1, "nack", `,"delay":"0s"`)
+		s.settleNext("snoozed", 1, last[0], last[1])
+	}
+	s.awaitProjections()
+	require.Contains(t, s.overview("").FailingQueues, "urgent")
+
+	s.letBackoffsPass(12 * time.Minute)
+	patch("slow", s.publish("slow", `{"payload":3}`), `{"priority":3}`)
+	patch("slow", s.publish("slow", `{"payload":4,"delay":"1h"}`), `{"delay":"2h"}`, `{"delay":"0s"}`)
+	patch("due", due, `{"priority":3}`)
+	patch("cut-short", cutShort, `{"priority":3}`, `{"delay":"0s"}`, `{"priority":4}`)
+	patch("cut-short", cutShort+1, `{"delay":"0s"}`)
+	require.Equal(t, []string{"LeatAttemptsFail cut-short"}, s.findingsOfAlert("LeatAttemptsFail"))
+	require.Equal(t, []string{"LeatMessagesKeepFailing urgent"}, s.findingsOfAlert("LeatMessagesKeepFailing"))
+	require.ElementsMatch(t, []string{"slow", "due"}, s.overview("").FailingQueues)
+}
+
+// A run that never fails itself is ready, so the queue's own alert reports it.
+func TestRunBehindAFailingMessageOfItsKeyRaisesAnAlert(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("q", `{"mode":"fifo"}`)
+	s.publish("q", `{"payload":1,"routingKey":"books"}`)
+	s.settleNext("q", 1, "nack", `,"delay":"7h"`)
+	s.must(201, "PUT", "/v1/schedules/close", `{"cron":"0 0 29 2 *","payload":1,"overlap":"skip","channel":"q","routingKey":"books"}`)
+	s.runDue("close")
+	s.runDue("close")
+	s.letBackoffsPass(11 * time.Minute)
+	s.publish("q", `{"payload":2,"routingKey":"other"}`)
+	s.settleNext("q", 1, "ack", "")
+	require.Equal(t, []string{"LeatMessagesWait q"}, s.findingsOfAlert("LeatMessagesWait"))
+	require.Regexp(t, `leat_queue_alert_wait_seconds{queue="q"} [6-9]\d\d`, string(s.must(200, "GET", "/metrics", "").body))
 }
 
 func TestScheduleBehindAFailingRunRaisesAnAlert(t *testing.T) {
