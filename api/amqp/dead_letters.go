@@ -121,7 +121,8 @@ func hasFailedIn(headers codec.Table, queue string) bool {
 	return slices.ContainsFunc(deaths, func(one any) bool {
 		death, _ := one.(codec.Table)
 		reason, _ := death.Get("reason").(string)
-		return death.Get("queue") == queue && (reason == reasonRejected || reason == "retries_exhausted" || reason == "non_retryable")
+		sent := death.Get("sent") == true || reason == reasonRejected || reason == "retries_exhausted" || reason == "non_retryable"
+		return sent && death.Get("queue") == queue
 	})
 }
 

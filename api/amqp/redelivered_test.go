@@ -77,6 +77,25 @@ func TestWhatWasSentComesAgainAsRedelivered(t *testing.T) {
 		require.EqualValues(t, 1, result.Returned)
 		require.Equal(t, []string{"1"}, b.redelivered(t, "work", 2))
 	})
+	run("evicted, and back from an error queue", func(t *testing.T, s scene) {
+		b.declareWithoutBackoff(t, "evicted", "standard", api.PolicyPatch{})
+		policy := api.PolicyPatch{DeadLetterTo: new("evicted"), DeadLetterKeep: new(false)}
+		policy.Limit.Messages, policy.Limit.Overflow = new(int64(3)), new("deadLetterOldest")
+		b.declareWithoutBackoff(t, "small", "standard", policy, "failed", "released", "unsent")
+		s.get("small")
+		s.get("small")
+		require.NoError(t, s.Close())
+		publish(t, b.channel(t), "", "small", texts("4", "5", "6")...)
+		drain := scene{b.channel(t), t}
+		for range 3 {
+			require.NoError(t, drain.get("small").Ack(false))
+		}
+		require.NoError(t, drain.Close())
+		result, err := b.Return(t.Context(), "evicted", api.ReturnRequest{All: true}, nil)
+		require.NoError(t, err)
+		require.EqualValues(t, 3, result.Returned)
+		require.ElementsMatch(t, []string{"failed", "released"}, b.redelivered(t, "small", 3))
+	})
 	run("read ahead, but not sent", func(t *testing.T, s scene) {
 		bodies := make([]string, 100)
 		b.declareWithoutBackoff(t, "ahead", "standard", api.PolicyPatch{}, bodies...)

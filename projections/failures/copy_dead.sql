@@ -29,7 +29,8 @@ $$;
 --
 -- In AMQP queues, a repeated death also has lastFrom, which is like from for the last time. A return
 -- undoes the newest to (send_back.sql), which is null if the message had not died before.
--- A death in a quorum queue has "quorum": true.
+-- A death in a quorum queue has "quorum": true. In a queue that was not declared over AMQP, an expiry or eviction
+-- has "sent": true if a consumer has had the message, which the other reasons imply.
 create function leat_core.dead_copies(
     channel leat.channels, now_ timestamptz, actor text, entry leat.channels, runs tid[], reason text
 ) returns leat.arrival[]
@@ -66,6 +67,8 @@ begin
                         || kind || jsonb_build_object('to', entry.name, 'count', coalesce(sum((d.death ->> 'count')::integer) filter (where d.death @> kind), 0) + 1)
                         || case when channel.amqp is not null and bool_or(d.death @> kind)
                             then jsonb_build_object('lastFrom', r.headers #> '{leat-deaths,0,to}') else '{}' end
+                        || case when channel.amqp is null and reason in ('expired', 'queue_full') and (r.deliveries > 0 or r.mark is not null)
+                            then '{"sent": true}'::jsonb else '{}' end
                         || case when leat_core.amqp_argument(channel.amqp, 'x-queue-type') = 'quorum' then '{"quorum": true}'::jsonb else '{}' end)
                     || coalesce(jsonb_agg(d.death order by d.n) filter (where not d.death @> kind), '[]') as deaths
                 from jsonb_array_elements(r.headers -> 'leat-deaths') with ordinality d (death, n)
