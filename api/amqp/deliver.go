@@ -14,8 +14,8 @@ func (c *consumer) toOutgoing(deliveries []commands.Delivery) []outgoingMessage 
 	for i := range deliveries {
 		d := &deliveries[i]
 		list[i] = outgoingMessage{
-			unackedDelivery: unackedDelivery{source: &c.deliverySource, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers,
-			priority: d.Priority, redelivered: d.Redelivered, publishedTo: d.PublishedTo, routingKey: d.RoutingKey, payload: d.Payload,
+			unackedDelivery: unackedDelivery{source: &c.deliverySource, receipt: d.Receipt, priority: d.Priority}, contentType: d.ContentType,
+			headers: d.Headers, redelivered: d.Redelivered, publishedTo: d.PublishedTo, routingKey: d.RoutingKey, payload: d.Payload,
 			fromQuorumQueue: c.onQuorumQueue, fromOwnQueue: c.usesPolicy, attempt: d.Attempt, id: d.MessageID, causedBy: d.CausedBy,
 		}
 	}
@@ -29,7 +29,6 @@ type outgoingMessage struct {
 	causedBy             []domain.MessageID
 	contentType          string
 	headers              json.RawMessage
-	priority             int
 	redelivered          bool // the redelivered flag; prepareProperties may set it
 	fromQuorumQueue      bool // the queue is a quorum queue
 	fromOwnQueue         bool // the queue was not declared over AMQP
@@ -177,6 +176,7 @@ func (c *consumer) send(list []outgoingMessage) (sent int) {
 // assignTag gives a delivery its tag. The caller holds mu.
 func (ch *channel) assignTag(d unackedDelivery, noAck bool) uint64 {
 	ch.lastDeliveryTag++
+	d.source.lastTag = ch.lastDeliveryTag
 	if !noAck {
 		ch.trackUnacked(ch.lastDeliveryTag, d)
 	}

@@ -52,7 +52,7 @@ func (ch *channel) handleBasicGet(m *codec.BasicGet) error {
 	from.usesPolicy = found.AMQP == nil // the name may belong to another queue by now
 	ch.mu.Unlock()
 	message := outgoingMessage{
-		unackedDelivery: unackedDelivery{source: from, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers, priority: d.Priority,
+		unackedDelivery: unackedDelivery{source: from, receipt: d.Receipt, priority: d.Priority}, contentType: d.ContentType, headers: d.Headers,
 		publishedTo: d.PublishedTo, routingKey: d.RoutingKey, redelivered: d.Redelivered, fromQuorumQueue: isQuorum(found), attempt: d.Attempt, causedBy: d.CausedBy,
 		fromOwnQueue: found.AMQP == nil,
 	}

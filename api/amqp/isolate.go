@@ -1,6 +1,7 @@
 package amqp
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"time"
@@ -32,49 +33,74 @@ func (c *consumer) deliverBatch(from *commands.Consumer, deliveries []commands.D
 	if err := c.releaseUnsent(from, list[n+1:]); err != nil {
 		return false, err
 	}
-	return false, c.releaseUnsent(from, c.deliverAlone(list[n:n+1], max(leaseDuration, from.QueueLease()), from.ProcessingTimeout()))
+	return false, c.releaseUnsent(from, c.deliverAlone(list[n:n+1], from.QueueLease(), from.ProcessingTimeout()))
 }
 
+// Each wait of an isolation has a limit, because a client that acks in batches settles nothing until it gets more.
+const (
+	shortIsolation = 30 * time.Second // while the client has other deliveries
+	longIsolation  = 5 * time.Minute  // while it has only the isolated one; a longer lease of the queue replaces this
+)
+
 // deliverAlone stops the connection's other deliveries, waits until the client has settled those that it has, sends one message,
-// and waits until that is settled too. Each wait has a limit, because a client that acks in batches settles nothing until it has
-// more. It returns the message if it has not sent it.
-func (c *consumer) deliverAlone(one []outgoingMessage, limit, processingTimeout time.Duration) (unsent []outgoingMessage) {
+// and waits until that is settled too. It returns the message if it has not sent it.
+func (c *consumer) deliverAlone(one []outgoingMessage, lease, processingTimeout time.Duration) (unsent []outgoingMessage) {
 	if !c.connection.isolating.CompareAndSwap(nil, c) {
 		return one
 	}
 	defer c.connection.endIsolation()
-	before, after := limit, limit
-	if processingTimeout > 0 { // it is running already, and only deliverLoop notices its end
-		before = min(limit, processingTimeout/10)
-		after = min(limit, processingTimeout-before)
+	ctx, before := c.ctx, shortIsolation
+	if processingTimeout > 0 { // it is running already, and a client that acks in batches needs its last tenth to fill one
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, processingTimeout-processingTimeout/10)
+		defer cancel()
+		before = min(before, processingTimeout/10)
 	}
-	c.awaitIdleConnection(before)
-	if unsent = c.deliver(one, slowClientThreshold); len(unsent) == 0 {
-		c.awaitIdleConnection(after)
+	c.awaitSettlements(ctx, before, func() bool { return c.connection.countPolicyDeliveries() == 0 })
+	if unsent = c.deliver(one, slowClientThreshold); len(unsent) > 0 {
+		return unsent
 	}
-	return unsent
+	c.awaitSettlements(ctx, shortIsolation, c.isLastDeliverySettled)
+	if c.connection.countPolicyDeliveries() == 1 {
+		c.awaitSettlements(ctx, max(longIsolation, lease)-shortIsolation, c.isLastDeliverySettled)
+	}
+	return nil
 }
 
-// awaitIdleConnection waits until the connection has no unsettled delivery from a queue with usesPolicy.
-func (c *consumer) awaitIdleConnection(limit time.Duration) {
-	end := time.NewTimer(limit)
-	defer end.Stop()
-	for slices.ContainsFunc(c.connection.listChannels(), (*channel).hasPolicyDeliveries) {
+// awaitSettlements waits until done reports true. It asks again whenever the client settles something.
+func (c *consumer) awaitSettlements(ctx context.Context, limit time.Duration, done func() bool) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for !done() {
 		select {
 		case <-c.settleSignal:
-		case <-end.C:
-			return
-		case <-c.ctx.Done():
+		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-func (ch *channel) hasPolicyDeliveries() bool {
-	sources := ch.deliverySources()
-	ch.mu.Lock()
-	defer ch.mu.Unlock()
-	return slices.ContainsFunc(sources, func(s *deliverySource) bool { return s.usesPolicy && s.unackedCount+s.settledInTx > 0 })
+// isLastDeliverySettled reports whether the client has settled the consumer's latest delivery, and no rollback can undo that.
+func (c *consumer) isLastDeliverySettled() bool {
+	c.channel.mu.Lock()
+	defer c.channel.mu.Unlock()
+	_, unacked := c.channel.unacked[c.lastTag]
+	return !unacked && c.settledInTx == 0
+}
+
+// countPolicyDeliveries returns the number of unsettled deliveries from queues with usesPolicy.
+func (c *connection) countPolicyDeliveries() (n int) {
+	for _, ch := range c.listChannels() {
+		sources := ch.deliverySources()
+		ch.mu.Lock()
+		for _, s := range sources {
+			if s.usesPolicy {
+				n += s.unackedCount + s.settledInTx
+			}
+		}
+		ch.mu.Unlock()
+	}
+	return n
 }
 
 // yieldsToIsolation reports whether the consumer has to wait, because another one is delivering a message alone.

@@ -49,10 +49,11 @@ func (b broker) runUntilPoisoned(t *testing.T, prefetch int, queues []string) {
 func TestOnlyTheMessageThatKillsItsWorkerDies(t *testing.T) {
 	t.Parallel()
 	b, run := scenes(t)
-	list := func(t *testing.T, queue string) []api.StoredMessage {
-		page, err := b.Messages(t.Context(), queue, client.MessagesFilter{})
-		require.NoError(t, err)
-		return page.Messages
+	awaitRequeue := func(t *testing.T, queue string) {
+		require.Eventually(t, func() bool {
+			page, err := b.Messages(t.Context(), queue, client.MessagesFilter{})
+			return err == nil && !slices.ContainsFunc(page.Messages, func(m api.StoredMessage) bool { return m.State == "inFlight" })
+		}, timeout, 5*time.Millisecond)
 	}
 	for name, c := range map[string]struct {
 		prefetch int
@@ -73,9 +74,7 @@ func TestOnlyTheMessageThatKillsItsWorkerDies(t *testing.T) {
 				require.Less(t, crashes, 10)
 				b.runUntilPoisoned(t, c.prefetch, c.queues)
 				for _, queue := range queues {
-					require.Eventually(t, func() bool {
-						return !slices.ContainsFunc(list(t, queue), func(m api.StoredMessage) bool { return m.State == "inFlight" })
-					}, timeout, 5*time.Millisecond)
+					awaitRequeue(t, queue)
 				}
 			}
 			var dead []string
@@ -85,6 +84,15 @@ func TestOnlyTheMessageThatKillsItsWorkerDies(t *testing.T) {
 			require.Equal(t, []string{"poison"}, dead)
 		})
 	}
+	run("behind new messages of a higher priority", func(t *testing.T, s scene) {
+		b.declareWithoutBackoff(t, "ranked", "standard", api.PolicyPatch{MaxDeliveries: new(2)}, "poison")
+		for range 2 {
+			publish(t, s.Channel, "", "ranked", rabbit.Publishing{Body: []byte("slow"), Priority: 5})
+			b.runUntilPoisoned(t, 10, []string{"ranked"})
+			awaitRequeue(t, "ranked")
+		}
+		require.Equal(t, []string{"poison"}, b.deadBodies(t, "ranked"))
+	})
 	run("a last attempt after other failures is not isolated", func(t *testing.T, s scene) {
 		b.declareWithoutBackoff(t, "nacked", "standard", api.PolicyPatch{MaxDeliveries: new(2), Lease: new(api.Duration(time.Hour))}, "1", "2")
 		require.NoError(t, s.get("nacked").Nack(false, true))

@@ -7,9 +7,20 @@ import (
 
 // On a queue that was not declared over AMQP, a requeue is a failed attempt, and waits for the queue's backoff. But a worker
 // that stops also gives back the deliveries that it has only prefetched, and AMQP does not say which of them a handler has seen.
-// This file tells the two apart. Of the deliveries that go back together, only the oldest of each queue fails, and the others
-// are released, whether the worker has closed its connection or lost it. A message that makes its worker stop is the oldest sooner
-// or later, so it still becomes a dead letter. isolate.go keeps sound messages from dying in its place.
+// This file tells the two apart. Of the deliveries that go back together, only the oldest of each queue and priority fails, and
+// the others are released, whether the worker has closed its connection or lost it. A message that makes its worker stop is the oldest
+// sooner or later, so it still becomes a dead letter. isolate.go keeps sound messages from dying in its place.
+
+// priorityLevel is one priority of a queue. Each has its own oldest delivery, because new messages of a higher priority could
+// precede a message forever.
+type priorityLevel struct {
+	queue    string
+	priority int
+}
+
+func (d unackedDelivery) level() priorityLevel {
+	return priorityLevel{d.source.queueChannelName, d.priority}
+}
 
 // Before pika cancels a consumer, it sends a basic.reject for each delivery in its buffer. So a reject is held back until
 // it is clear whether a cancel follows.
@@ -21,8 +32,8 @@ const (
 // requeues is a channel's knowledge of recent requeues. The channel's mu guards it.
 type requeues struct {
 	held    []heldReject
-	timer   *time.Timer     // stores the held rejects; nil until there has been one
-	charged map[string]bool // queues in which a cancel has cost an attempt, since the client last did something else
+	timer   *time.Timer            // stores the held rejects; nil until there has been one
+	charged map[priorityLevel]bool // levels in which a cancel has cost an attempt, since the client last did something else
 }
 
 // heldReject is a basic.reject with requeue that may belong to a cancel.
@@ -116,14 +127,14 @@ func (ch *channel) resolveHeldRejects(cancelledTag string) {
 // giveBack records a requeue that accompanies a cancel. If the client still has an older delivery, that is the one at which its
 // work has stopped. The caller holds mu.
 func (ch *channel) giveBack(s channelSettlement) {
-	r, queue := &ch.requeues, s.source.queueChannelName
-	if r.charged[queue] || ch.hasUnackedBefore(s.tag) {
+	r := &ch.requeues
+	if r.charged[s.level()] || ch.hasUnackedBefore(s.tag) {
 		s.kind = released
 	} else {
 		if r.charged == nil {
-			r.charged = map[string]bool{}
+			r.charged = map[priorityLevel]bool{}
 		}
-		s.kind, r.charged[queue] = interrupted, true
+		s.kind, r.charged[s.level()] = interrupted, true
 	}
 	ch.record(s)
 }
@@ -141,14 +152,14 @@ func (ch *channel) hasUnackedBefore(tag uint64) bool {
 // requeueUnsettled requeues the client's unsettled messages. how is the kind for queues that were declared over AMQP.
 func (ch *channel) requeueUnsettled(how settlementKind) {
 	by := map[*deliverySource][]settlement{}
-	charged := map[string]bool{}
+	charged := map[priorityLevel]bool{}
 	ch.mu.Lock()
 	for _, tag := range ch.unackedUpTo(ch.lastDeliveryTag) {
 		s := settlement{ch.removeUnacked(tag), how}
-		switch queue := s.source.queueChannelName; {
+		switch {
 		case !s.source.usesPolicy:
-		case !charged[queue]:
-			s.kind, charged[queue] = interrupted, true
+		case !charged[s.level()]:
+			s.kind, charged[s.level()] = interrupted, true
 		default:
 			s.kind = released
 		}

@@ -15,16 +15,17 @@ import (
 func TestRejectsAroundACancel(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ script, retried, interrupted, released string }{
-		"no cancel follows":       {"reject:1 reject:2 pause:", "1 2", "", ""},
-		"pika stops":              {"ack:1 reject:2 reject:3 cancel:a reject:4", "", "2", "3 4"},
-		"a handler has raised":    {"reject:2 reject:3 cancel:a reject:4 reject:5 reject:6 cancel:b", "", "", "2 3 4 5 6"},
-		"each queue has a first":  {"reject:1 reject:2 reject:3 reject:4 cancel:a reject:5 reject:6 cancel:b", "", "1 5", "2 3 4 6"},
-		"failures before a pause": {"reject:1 reject:2 pause: reject:3 reject:4 cancel:a", "1 2", "3", "4"},
-		"failures before an ack":  {"reject:1 reject:2 ack:3 reject:4 cancel:a", "1 2", "4", ""},
-		"nacks are failures":      {"nack:1 nack:2 cancel:a", "1 2", "", ""},
-		"another consumer's":      {"reject:1 reject:2 cancel:b", "1 2", "", ""},
-		"the client reads on":     {"reject:1 reject:2 deliver:a reject:7 cancel:a", "1 2", "", "7"},
-		"work after the cancel":   {"cancel:a nack:1 ack:2 nack:3 nack:4", "", "1 3", "4"},
+		"no cancel follows":         {"reject:1 reject:2 pause:", "1 2", "", ""},
+		"pika stops":                {"ack:1 reject:2 reject:3 cancel:a reject:4", "", "2", "3 4"},
+		"a handler has raised":      {"reject:2 reject:3 cancel:a reject:4 reject:5 reject:6 cancel:b", "", "", "2 3 4 5 6"},
+		"each queue has a first":    {"reject:1 reject:2 reject:3 reject:4 cancel:a reject:5 reject:6 cancel:b", "", "1 5", "2 3 4 6"},
+		"failures before a pause":   {"reject:1 reject:2 pause: reject:3 reject:4 cancel:a", "1 2", "3", "4"},
+		"failures before an ack":    {"reject:1 reject:2 ack:3 reject:4 cancel:a", "1 2", "4", ""},
+		"nacks are failures":        {"nack:1 nack:2 cancel:a", "1 2", "", ""},
+		"another consumer's":        {"reject:1 reject:2 cancel:b", "1 2", "", ""},
+		"the client reads on":       {"reject:1 reject:2 deliver:a reject:7 cancel:a", "1 2", "", "7"},
+		"work after the cancel":     {"cancel:a nack:1 ack:2 nack:3 nack:4", "", "1 3", "4"},
+		"each priority has a first": {"urgent:a urgent:a ack:5 ack:6 cancel:a nack:1 nack:2 nack:3 nack:4 nack:7 nack:8", "", "1 7", "2 3 4 8"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -53,6 +54,8 @@ func playStep(t *testing.T, ch *channel, step string) {
 	switch verb, argument, _ := strings.Cut(step, ":"); verb {
 	case "deliver":
 		ch.assignTag(unackedDelivery{source: &ch.consumers[argument].deliverySource}, false)
+	case "urgent":
+		ch.assignTag(unackedDelivery{source: &ch.consumers[argument].deliverySource, priority: 1}, false)
 	case "cancel":
 		ch.resolveHeldRejects(argument)
 	case "pause":

@@ -35,9 +35,10 @@ func (k settlementKind) orRejected(requeue bool) settlementKind {
 
 // unackedDelivery is a message that the client has not settled yet.
 type unackedDelivery struct {
-	source  *deliverySource
-	receipt domain.Receipt
-	offset  domain.Offset // only for stream messages
+	source   *deliverySource
+	receipt  domain.Receipt
+	offset   domain.Offset // only for stream messages
+	priority int
 }
 
 // settlement is a settlement of a delivery.
@@ -61,11 +62,12 @@ type deliverySource struct {
 	tracksCauses     bool           // the consumer opted in to cause tracking with the leat-causes argument
 
 	// The channel's mu guards these fields.
-	unackedCount int  // unacked messages
-	settledInTx  int  // messages settled in an open transaction, which still count against prefetch
-	hasRequeued  bool // the client requeued a message, which must precede the read-ahead messages
-	usesPolicy   bool // the queue was not declared over AMQP, so requeues follow its retry policy
-	cancelled    bool // the client has cancelled the consumer
+	lastTag      uint64 // of the latest delivery
+	unackedCount int    // unacked messages
+	settledInTx  int    // messages settled in an open transaction, which still count against prefetch
+	hasRequeued  bool   // the client requeued a message, which must precede the read-ahead messages
+	usesPolicy   bool   // the queue was not declared over AMQP, so requeues follow its retry policy
+	cancelled    bool   // the client has cancelled the consumer
 
 	mu                 sync.Mutex
 	pendingSettlements []settlement
