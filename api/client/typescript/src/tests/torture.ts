@@ -45,6 +45,10 @@ test('broken connections lose nothing and double nothing', async () => {
     }
   }
   await publish(2000)
+  // A busy machine opens fewer connections in that time.
+  for (const end = Date.now() + 30_000; losses <= 20 && Date.now() < end;) {
+    await publish(200)
+  }
   const killed = broker.kill('SIGKILL').then(() => broker.restart())
   const stopCutting = () => {
     cutter.bytes = () => Number.POSITIVE_INFINITY
