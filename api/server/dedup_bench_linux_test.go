@@ -97,6 +97,7 @@ var (
 
 // serveForDedupBenchmark starts a broker with the queue q.
 func serveForDedupBenchmark(b *testing.B) (*pgxpool.Pool, *client.Client) {
+	b.Helper()
 	pool := dbtest.New(b)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(b, err)
@@ -115,6 +116,7 @@ func serveForDedupBenchmark(b *testing.B) (*pgxpool.Pool, *client.Client) {
 
 // publishingCPU returns the CPU time that this process and the database's sessions use during a call.
 func publishingCPU(b *testing.B, pool *pgxpool.Pool, publish func()) time.Duration {
+	b.Helper()
 	before, _ := serverUse(b, pool)
 	cpu := -ownCPU(b)
 	publish()
@@ -128,6 +130,7 @@ func publishingCPU(b *testing.B, pool *pgxpool.Pool, publish func()) time.Durati
 
 // compareTurns alternates between two kinds of turns, and reports their CPU time.
 func compareTurns(b *testing.B, shape dedupShape, plainTurn, costlyTurn func() time.Duration) {
+	b.Helper()
 	for range 5 { // warm up, so that the database sessions cache their query plans
 		plainTurn()
 		costlyTurn()
