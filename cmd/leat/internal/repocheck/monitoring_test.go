@@ -158,7 +158,7 @@ func TestAlertsAndDashboard_Long(t *testing.T) {
 		}
 	}
 	require.NoError(t, yaml.Load([]byte(texts["../../../../docs/monitoring/alerts.yml"]), &alerts, yaml.WithKnownFields()))
-	require.Len(t, alerts.Groups[0].Rules, 33)
+	require.Len(t, alerts.Groups[0].Rules, 34)
 	for _, rule := range alerts.Groups[0].Rules {
 		query{rule.Alert, rule.Expr, rule.Annotations["summary"]}.check(t, metrics)
 		require.NotEmpty(t, rule.Annotations["summary"], rule.Alert)
