@@ -208,16 +208,16 @@ func TestCauseAmongManyCopies(t *testing.T) {
 	s := setup(t)
 	s.declare("effects", `{}`)
 	s.declare("errors", `{}`)
-	s.declare("work", `{"policy":{"deadLetterTo":"errors","deadLetterKeep":false}}`)
-	s.sql(`select count(leat.publish('work', 'x', n::text)) from generate_series(1, 100) n`)
+	s.declare("jobs", `{"policy":{"deadLetterTo":"errors","deadLetterKeep":false}}`)
+	s.sql(`select count(leat.publish('jobs', 'x', n::text)) from generate_series(1, 100) n`)
 	for range 2 {
-		deliveries := s.poll("work", 100)
+		deliveries := s.poll("jobs", 100)
 		var messages []string
 		for _, d := range deliveries {
 			messages = append(messages, fmt.Sprintf(`{"payload":1,"dedupId":"%d","causedBy":[%d]}`, d.OriginMessageID, d.MessageID))
 		}
 		s.publishLate("effects", "%s", strings.Join(messages, ","))
-		s.must(200, "POST", "/v1/queues/work/nack", `{"action":"deadLetter","receipts":`+receipts(deliveries...)+`}`)
+		s.must(200, "POST", "/v1/queues/jobs/nack", `{"action":"deadLetter","receipts":`+receipts(deliveries...)+`}`)
 		s.must(200, "POST", "/v1/queues/errors/dead-letters/return", `{"all":true}`)
 	}
 	require.Equal(t, "100", s.sql(`select count(*) from leat.events where data ? 'dedupId'`))
