@@ -109,7 +109,7 @@ func assertCode(t *testing.T, want, have domain.Code) {
 	}
 }
 
-// The table in docs/guides/flow-control.md: what a full queue does with messages that come in different ways.
+// The table in docs/reference/queues.md: what a full queue does with messages that come in different ways.
 func TestFullQueue(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

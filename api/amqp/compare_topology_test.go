@@ -7,7 +7,7 @@ import (
 	rabbit "github.com/rabbitmq/amqp091-go"
 )
 
-// The generated calls avoid the known differences from RabbitMQ that docs/guides/rabbitmq.md and doc.go list. Comments
+// The generated calls avoid the known differences from RabbitMQ that docs/reference/amqp.md and doc.go list. Comments
 // that begin with "Differs" name the difference that is avoided.
 
 const (
