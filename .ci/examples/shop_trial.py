@@ -5,6 +5,7 @@ projector inside their COMMIT. The trial knows only what docs/examples/README.md
 release's shops too.
 """
 
+import os
 import secrets
 import subprocess
 import tempfile
@@ -18,6 +19,7 @@ from typing import IO, Any
 from urllib.parse import urlsplit
 
 import httpx
+import leat
 import psycopg
 from leat.testing import Broker
 from shop_network import Payments, Proxy, reserve_port
@@ -27,6 +29,7 @@ PATIENCE = 120  # seconds; only a trial that fails waits this long
 CUSTOMERS = "ann", "bob", "cy", "di", "ed", "flo"
 DEFAULT_ATTEMPTS, DEFAULT_RETRY_SECONDS = 5, 15  # of a replication point
 WRONG_PASSWORD = b"C28P01\0"  # the SQLSTATE in an error response of PostgreSQL
+RIGHTS = "--allow", "publish,consume:orders", "--allow", "consume:billing"
 READERS = b"/billing/consume", b"/orders/subscribe"  # the requests of a worker that has started
 
 GATES = """
@@ -79,6 +82,13 @@ def expect_once(what: str, found: Iterable[Any], expected: Iterable[Any]) -> Non
     have, want = Counter(found), Counter(expected)
     if have != want:
         raise Failure(f"{what}: too many of {list(have - want)}, missing {list(want - have)}")
+
+
+def create_user(broker: str, token: str, *arguments: str) -> str:
+    """Returns the new user's token."""
+    environment = os.environ | {"LEAT_URL": broker, "LEAT_TOKEN": token}
+    command = ["leat", "user", "create", *arguments, "--token"]
+    return subprocess.check_output(command, env=environment, text=True).strip()
 
 
 WEB = httpx.Client(timeout=PATIENCE, trust_env=False, headers={"Connection": "close"})
@@ -136,17 +146,20 @@ class Instance:
 class Trial:
     """A shop with a broker, a database and a database role of its own. The stack removes them."""
 
-    def __init__(self, stack: ExitStack, folder: Path, environment: dict[str, str]) -> None:
+    def __init__(self, stack: ExitStack, folder: Path, environment: dict[str, str], users: bool) -> None:
         self.work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         log = stack.enter_context((self.work / "log").open("a"))
         self.broker = stack.enter_context(Broker(folder / "leat.yml"))
-        self.client = self.broker.client
+        admin = create_user(self.broker.url, "", "trial", "--role", "admin") if users else ""
+        token = create_user(self.broker.url, admin, "shop", *RIGHTS) if users else ""
+        self.client = stack.enter_context(leat.Client(self.broker.url, token=admin))
         self.db = stack.enter_context(psycopg.connect(self.broker.database_url, autocommit=True))
         self.payments = stack.enter_context(closing(Payments()))
         self.to_database = stack.enter_context(closing(Proxy(self.db.info.port, WRONG_PASSWORD)))
         self.role = f"shop_{self.db.info.dbname}"
         environment = environment | {
             "DATABASE_URL": f"postgresql://{self.role}@{self.to_database.address}/{self.db.info.dbname}",
+            "LEAT_TOKEN": token,
             "PGPASSFILE": str(self.work / "pgpass"),
             "PAYMENTS_URL": self.payments.url,
         }
@@ -319,9 +332,8 @@ class Trial:
         amounts = [(order, cents) for order, (_, cents) in self.orders.items()]
         expect_once("charges", self.payments.charged.items(), amounts)
         expect_once("invoices", self.db.execute("select order_id, cents from invoices"), amounts)
-        receipts = [
-            (receipt.payload["order"], receipt.payload["invoice"]) for receipt in self.broker.published("receipts")
-        ]
+        published = self.client.call("GET", "/v1/events", channel="receipts", kind="message.published", limit=1000)
+        receipts = [(event["payload"]["order"], event["payload"]["invoice"]) for event in published["events"]]
         expect_once("receipts", receipts, self.db.execute("select order_id, id from invoices"))
         rows = self.db.execute("select name, orders, cents from customers")
         expect("the read model", {name: (count, cents) for name, count, cents in rows}, self.totals())
@@ -439,6 +451,6 @@ class Trial:
         file.replace(self.work / "pgpass")
 
 
-def run_trial(folder: Path, environment: dict[str, str]) -> None:
+def run_trial(folder: Path, environment: dict[str, str], users: bool = True) -> None:
     with ExitStack() as stack:
-        Trial(stack, folder, environment).run()
+        Trial(stack, folder, environment, users).run()

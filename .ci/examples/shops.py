@@ -205,7 +205,8 @@ def main(release: bool, faults: bool, only_lint: bool, no_lint: bool, names: lis
         return False
     if only_lint:
         return passes("lint", partial(lint, folders))
-    checks: Checks = {f"{folder.name}: trial": partial(run_trial, folder, install(folder)) for folder in folders}
+    trial = partial(run_trial, users=not release)  # the examples of 1.15.0 cannot pass a token
+    checks: Checks = {f"{folder.name}: trial": partial(trial, folder, install(folder)) for folder in folders}
     if not release and not no_lint:
         checks["lint"] = partial(lint, folders)
     if not release:

@@ -47,7 +47,8 @@ func (s *shop) migrate(ctx context.Context) error {
 func run(role string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	leat, err := client.New(cmp.Or(os.Getenv("LEAT_URL"), "http://127.0.0.1:8080"), client.Options{Client: role})
+	url := cmp.Or(os.Getenv("LEAT_URL"), "http://127.0.0.1:8080")
+	leat, err := client.New(url, client.Options{Client: role, Token: os.Getenv("LEAT_TOKEN")})
 	if err != nil {
 		return err
 	}

@@ -107,7 +107,7 @@ func TestLoginForApplications(t *testing.T) {
 	require.NotContains(t, o.sql(ownedByApplicationsSQL), "private", "what an operator creates later stays the superuser's")
 
 	// A restore drill
-	o.run(recipe(t, "backup.md", "pg_dump -Fc") + recipe(t, "backup.md", "pg_restore --no-owner"))
+	o.run(recipe(t, "backup.md", "pg_dump -Fc") + recipe(t, "backup.md", "ADMIN=$DATABASE") + recipe(t, "backup.md", "pg_restore --exit-on-error"))
 	o.serve(`leat serve --copy --database-url "` + o.run("leat status --field databaseUrl") + `&dbname=restored"`)
 	require.Equal(t, "1", do("restored", `select count(*) from carts`))
 	requireLimited("restored")

@@ -26,27 +26,42 @@ func (o *operator) ownServer() *pgserver.Server {
 	return server
 }
 
-// restoreOnServer restores the manual's dump beside its original, and exports the new URL as RESTORED.
-func (o *operator) restoreOnServer() {
-	o.run(recipe(o.T, "backup.md", "pg_restore --no-owner") + `printf %s "$RESTORED" >restored.url`)
-	o.export("RESTORED=" + clitest.ReadFile(o, o.path("restored.url")))
+// deploy starts a server with the database and the roles of deployment.md, and migrates it with a program. It exports the URLs
+// of the administrator and the owner as ADMIN and OWNER, and the server's address as SERVER.
+func (o *operator) deploy(program string) {
+	o.export("ADMIN=" + o.ownServer().URL())
+	o.export("SERVER=127.0.0.1:" + o.run(`psql "$ADMIN" -Atc 'show port'`))
+	o.run(strings.Replace(recipe(o.T, "deployment.md", "create role team_owner"), "bin/leat", program, 1) + `echo "$OWNER" >owner.url`)
+	o.export("OWNER=" + o.run("cat owner.url"))
+}
+
+// restoreOnServer restores the manual's dump beside its original, and exports the administrator's URL of it as RESTORED.
+func (o *operator) restoreOnServer(owner string) {
+	o.export("ROLE="+owner, "RESTORED="+o.run(`echo "$ADMIN&dbname=restored"`))
+	o.run(recipe(o.T, "backup.md", "pg_restore --exit-on-error"))
 	o.run(`psql "$RESTORED" -Atc "select encode(key, 'hex') from leat.pseudonym_key" | cmp - data/keys/pseudonym.key`)
 }
 
+// The brokers have the role of deployment.md, and an application has a table of its own in their database.
 func TestRecipeReplaceProduction(t *testing.T) {
 	t.Parallel()
 	o := newOperator(t)
-	o.export("DATABASE=" + o.ownServer().URL())
-	broker := o.serve(`leat serve --database-url "$DATABASE" --signing-key data/signing.key`)
+	o.deploy("leat")
+	broker := o.serve(`leat serve --database-url "postgres://team:second-secret@$SERVER/team" --signing-key data/signing.key`)
 	o.openShop()
 	o.run("leat channel declare people; leat publish people Eve --key eve; leat archive --to nightly")
-	o.run(recipe(t, "backup.md", "pg_dump -Fc"))
+	backup := recipe(t, "backup.md", "DATABASE=$OWNER")
+	o.run(backup + "cp data/signing.key data/keys/")
+	o.run(`psql "$OWNER" -c "create role shop login password 'secret' in role leat_team_publisher; grant create on schema public to shop"
+		psql "postgres://shop:secret@$SERVER/team" -c 'create table carts as select 7'`)
+	require.Contains(t, o.fails(backup), "permission denied for table carts")
+	o.run(`psql "$ADMIN" -c '` + recipe(t, "backup.md", "pg_read_all_data") + "'\n" + backup)
 	lost := o.run("leat publish people Bob --field messageId")
 	o.run("leat erase --key eve --yes")
 	broker.Stop(syscall.SIGTERM)
 
-	o.restoreOnServer()
-	const serve = `leat serve --database-url "$RESTORED"`
+	o.restoreOnServer("team_owner")
+	const serve = `leat serve --database-url "postgres://team:second-secret@$SERVER/restored"`
 	broker = o.serve(serve + " --signing-key data/keys/signing.key --copy")
 	require.Contains(t, o.fails("leat archive --to nightly"), "takeover")
 	o.run(recipe(t, "backup.md", "--takeover"))
@@ -58,6 +73,7 @@ func TestRecipeReplaceProduction(t *testing.T) {
 	o.trade()
 	require.NotContains(t, o.run("leat peek people; leat archive --to nightly; leat log --archive nightly"), "Eve")
 	o.run(`test "$(leat publish people Bob --field messageId)" -gt ` + lost)
+	require.Equal(t, "7", o.run(`psql "postgres://shop:secret@$SERVER/restored" -Atc "select carts.* from carts, leat.publish('people', '1')"`))
 
 	require.Contains(t, o.serve(serve).Log(), "signs nothing")
 	verdicts, _ := o.paste("leat doctor") // it objects to fsync = off
@@ -71,17 +87,18 @@ func TestRecipeUpgradeAndDowngrade(t *testing.T) {
 	t.Run("own server", func(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t)
-		o.export("DATABASE=" + o.ownServer().URL())
-		const database = `env LEAT_DATABASE_URL="$DATABASE" `
+		url := o.ownServer().URL()
+		o.export("ADMIN="+url, "OWNER="+url)
+		const database = `env LEAT_DATABASE_URL="$OWNER" `
 		o.serve(database + last + " serve")
 		o.openShop()
-		o.run(recipe(t, "backup.md", "pg_dump -Fc"))
+		o.run(recipe(t, "backup.md", "DATABASE=$OWNER"))
 		o.run(database + recipe(t, "upgrade.md", "--dry-run"))
 		o.trade() // the old broker still serves
 		o.serve(database + "leat serve")
 		o.trade()
 
-		o.restoreOnServer()
+		o.restoreOnServer("leat")
 		o.serve(last + ` serve --database-url "$RESTORED" --copy`)
 		o.trade()
 	})

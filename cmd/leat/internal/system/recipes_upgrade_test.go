@@ -21,20 +21,17 @@ func TestRecipeNewReleaseWithOwnerRole(t *testing.T) {
 		dbtest.Missing(t, "there is no Prometheus: .ci/prometheus installs it")
 	}
 	o := newOperator(t)
-	o.export("ADMIN="+o.ownServer().URL(), "LAST="+lastRelease(t))
-	server := "127.0.0.1:" + o.run(`psql "$ADMIN" -Atc 'show port'`)
-	o.export("SERVER="+server, "LEAT_DATABASE_URL=postgres://team:second-secret@"+server+"/team")
+	o.export("LAST=" + lastRelease(t))
 	o.run(`mkdir -p local/bin; cp "$LAST/leat" local/bin; cp "$LAST/docs/monitoring/alerts.yml" .`)
-	o.run(strings.Replace(recipe(t, "deployment.md", "create role team_owner"), "bin/leat", "local/bin/leat", 1) + `echo "$OWNER" >owner.url`)
-	o.export("OWNER=" + o.run("cat owner.url"))
+	o.deploy("local/bin/leat")
+	o.export("LEAT_DATABASE_URL=" + o.run(`echo "postgres://team:second-secret@$SERVER/team"`))
 	const serve = "local/bin/leat serve --signing-key data/signing.key"
 	old := o.serve(serve)
 	o.openShop()
 	o.run("leat user create prometheus --token >prometheus.token")
 	prometheus := o.startPrometheus(old)
 
-	_, backup, _ := strings.Cut(recipe(t, "backup.md", "pg_dump -Fc"), "\n") // the first line asks for the embedded server's URL
-	o.run("DATABASE=$OWNER\n" + backup)
+	o.run(recipe(t, "backup.md", "DATABASE=$OWNER"))
 
 	unpack, _, _ := strings.Cut(recipe(t, "install.md", "systemctl restart"), "\n")
 	o.run("tar -ch ./bin/leat | gzip -1 >" + unpack[strings.LastIndex(unpack, " "):])

@@ -3,6 +3,7 @@ import os
 from psycopg.conninfo import conninfo_to_dict
 
 LEAT_URL = os.environ.get("LEAT_URL", "http://127.0.0.1:8080")
+LEAT_TOKEN = os.environ.get("LEAT_TOKEN")
 PAYMENTS_URL = os.environ.get("PAYMENTS_URL", "http://127.0.0.1:8091/charges")
 
 # With these, a connection fails after about 30 s if the database's host vanishes. The URL can override them.

@@ -12,7 +12,7 @@ from shop.events import OrderPlaced
 from shop.models import Customer
 
 CREDIT_LIMIT = 100_000
-client = leat.Client(settings.LEAT_URL, name="shop")
+client = leat.Client(settings.LEAT_URL, token=settings.LEAT_TOKEN, name="shop")
 log = logging.getLogger(__name__)
 
 

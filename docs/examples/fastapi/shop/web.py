@@ -10,10 +10,10 @@ from fastapi.responses import JSONResponse
 
 from shop.events import OrderPlaced
 from shop.models import Customer, Session
-from shop.settings import LEAT_URL
+from shop.settings import LEAT_TOKEN, LEAT_URL
 
 CREDIT_LIMIT = 100_000
-client = leat.AsyncClient(LEAT_URL, name="shop")
+client = leat.AsyncClient(LEAT_URL, token=LEAT_TOKEN, name="shop")
 log = logging.getLogger(__name__)
 
 

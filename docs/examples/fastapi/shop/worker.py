@@ -7,7 +7,7 @@ from sqlalchemy.ext.asyncio import AsyncSession
 
 from shop.events import OrderPlaced
 from shop.models import Customer, Invoice, Session
-from shop.settings import LEAT_URL, PAYMENTS_URL
+from shop.settings import LEAT_TOKEN, LEAT_URL, PAYMENTS_URL
 
 inbox = leat.AsyncInbox("billing", "messaging.leat_inbox")
 payments = httpx.AsyncClient()
@@ -54,7 +54,7 @@ async def project(client: leat.AsyncClient) -> None:
 async def main() -> None:
     async with Session() as session:
         await inbox.create(session)
-    async with leat.AsyncClient(LEAT_URL, name="worker") as client:
+    async with leat.AsyncClient(LEAT_URL, token=LEAT_TOKEN, name="worker") as client:
         await asyncio.gather(
             client.consume("billing", partial(bill, client), decode=OrderPlaced, concurrency=8),
             project(client),

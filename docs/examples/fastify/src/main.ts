@@ -6,12 +6,13 @@ import { billing, inbox, project } from './worker.ts'
 
 const {
   LEAT_URL = 'http://127.0.0.1:8080',
+  LEAT_TOKEN,
   PAYMENTS_URL = 'http://127.0.0.1:8091/charges',
   DATABASE_URL,
   PORT = 8000,
 } = process.env
 const role = process.argv[2]
-const client = new Client(LEAT_URL, { name: role })
+const client = new Client(LEAT_URL, { token: LEAT_TOKEN, name: role })
 // Without these, a statement can wait forever if the database's host vanishes. A migration may take long, so it has no query_timeout.
 const timeouts = {
   connectionTimeoutMillis: 10_000,

@@ -7,4 +7,4 @@ from shop.workers import billing
 
 class Command(BaseCommand):
     def handle(self, **options: object) -> None:
-        billing(leat.Client(settings.LEAT_URL, name="billing"))
+        billing(leat.Client(settings.LEAT_URL, token=settings.LEAT_TOKEN, name="billing"))

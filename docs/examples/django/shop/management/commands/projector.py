@@ -7,4 +7,4 @@ from shop.workers import projector
 
 class Command(BaseCommand):
     def handle(self, **options: object) -> None:
-        projector(leat.Client(settings.LEAT_URL, name="projector"))
+        projector(leat.Client(settings.LEAT_URL, token=settings.LEAT_TOKEN, name="projector"))
