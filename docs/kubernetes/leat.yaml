@@ -31,7 +31,8 @@ spec:
           readinessProbe: {httpGet: {path: "/readyz?views=false", port: http}, periodSeconds: 5, timeoutSeconds: 5}
           # Meanwhile, the service learns that it must send no new connections here.
           lifecycle: {preStop: {sleep: {seconds: 5}}}
-          resources: {requests: {cpu: 100m, memory: 128Mi}}
+          # "Sizing" in docs/operations/performance.md says when a broker needs more memory.
+          resources: {requests: {cpu: 100m, memory: 512Mi}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: home, mountPath: /home/nonroot}
