@@ -1,5 +1,5 @@
 -- When a server comes up, Leat asks two separate questions. This file gathers the evidence and answers them, and
--- restore.sql acts on the answers. docs/internals/restores.md has the result for each way in which a server comes up.
+-- restore.sql acts on the answers. docs/reference/restores.md has the result for each way in which a server comes up.
 --
 --   May history have been lost?     A wrong yes only leaves a gap in the IDs, so the answer is yes unless continuity is proved.
 --   May the original still run?     A wrong yes stops production's mirrors, so it takes evidence that a crash cannot produce.

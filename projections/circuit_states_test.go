@@ -11,10 +11,10 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// The table in the internals page has exactly the transitions that the state machine allows.
+// The table in queue-engine.md has exactly the transitions that the state machine allows.
 func TestCircuitStatesAreDocumented(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../docs/internals/queue-engine.md")
+	page, err := os.ReadFile("queue-engine.md")
 	require.NoError(t, err)
 	_, section, _ := strings.Cut(string(page), "\n## Circuits\n")
 	section, _, _ = strings.Cut(section, "\n## ")

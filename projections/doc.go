@@ -2,7 +2,7 @@
 // from the log. It also makes the decisions that need locks, such as deduplication, limits, retries and
 // circuits.
 //
-// Read docs/internals/queue-engine.md first. It explains runs, lanes, their states and the
+// Read queue-engine.md first. It explains runs, lanes, their states and the
 // idioms of the SQL, and follows one claim row by row. README.md lists the folders.
 //
 // This package is not part of Leat's public API, and may change in any release.

@@ -16,6 +16,10 @@ import (
 
 // consumer keeps the state that all its connections share: the messages that it has taken,
 // and the handlers that process them.
+//
+// It works like a subscription, with a settlementWriter for each connection. But here the server takes back all messages
+// of a lost connection, so the client cancels the contexts of their handlers. Only if the broker has announced the close,
+// as at a restart, do running handlers keep their messages.
 type consumer struct {
 	stopSignal
 

@@ -20,6 +20,13 @@ type batchHandler func(context.Context, []Message) error
 
 // subscription keeps the state that all its connections share: the received messages, and
 // the handlers that process them.
+//
+//	Subscribe -> keepConnected: again after each loss -> runSession
+//	                                             |- readLoop: frames -> subscription -> handlers
+//	                                             '- commitWriter: acks, commits <----------'
+//
+// After a reconnect, the client asks for the offset after the last message that it has received. A replication point
+// resumes at its last commit instead, so the client drops the messages that it already has.
 type subscription struct {
 	stopSignal
 

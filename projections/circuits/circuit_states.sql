@@ -1,4 +1,4 @@
--- The state machine of a circuit. docs/internals/queue-engine.md has it as a table. The other files decide which trigger
+-- The state machine of a circuit. projections/queue-engine.md has it as a table. The other files decide which trigger
 -- applies, and leat_core.change_circuit carries it out.
 
 -- Returns the state to which a trigger takes a circuit, or null if the trigger cannot occur in this state.

@@ -27,7 +27,7 @@ var (
 	notInAnchor     = regexp.MustCompile(`[^\p{L}\p{N} _-]`)
 )
 
-// documentation has the text of the top-level pages, the READMEs of the top-level folders and all pages of docs, by path.
+// documentation has the text of the top-level pages, the pages in the top-level code folders and all pages of docs, by path.
 func documentation(t *testing.T) map[string]string {
 	t.Helper()
 	pages, err := filepath.Glob("../../../../docs/*.md")
@@ -38,9 +38,13 @@ func documentation(t *testing.T) map[string]string {
 	require.NoError(t, err)
 	top, err := filepath.Glob("../../../../*.md")
 	require.NoError(t, err)
-	texts := clitest.ReadFiles(t, slices.Concat(top, pages, parts, examples))
-	maps.Copy(texts, folderReadmes(t))
-	return texts
+	paths := slices.Concat(top, pages, parts, examples)
+	for readme := range folderReadmes(t) {
+		beside, err := filepath.Glob(filepath.Join(filepath.Dir(readme), "*.md"))
+		require.NoError(t, err)
+		paths = append(paths, beside...)
+	}
+	return clitest.ReadFiles(t, paths)
 }
 
 // folderReadmes has the README of each top-level code folder, by path.

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	restoresPage = "../../../../docs/internals/restores.md"
+	restoresPage = "../../../../docs/reference/restores.md"
 	postgresPage = "../../../../docs/reference/postgresql.md"
 )
 
