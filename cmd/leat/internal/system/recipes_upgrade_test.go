@@ -24,9 +24,9 @@ func TestRecipeNewReleaseWithOwnerRole(t *testing.T) {
 	o.export("LAST=" + lastRelease(t))
 	o.run(`mkdir -p local/bin; cp "$LAST/leat" local/bin; cp "$LAST/docs/monitoring/alerts.yml" .`)
 	o.deploy("local/bin/leat")
-	o.export("LEAT_DATABASE_URL=" + o.run(`echo "postgres://team:second-secret@$SERVER/team"`))
+	database := "LEAT_DATABASE_URL=" + o.run(`echo "postgres://team:second-secret@$SERVER/team"`)
 	const serve = "local/bin/leat serve --signing-key data/signing.key"
-	old := o.serve(serve)
+	old := o.serve("env " + database + " " + serve)
 	o.openShop()
 	o.run("leat user create prometheus --token >prometheus.token")
 	prometheus := o.startPrometheus(old)
@@ -41,6 +41,7 @@ func TestRecipeNewReleaseWithOwnerRole(t *testing.T) {
 
 	o.run("LEAT_DATABASE_URL=$OWNER leat migrate")
 	old.Stop(syscall.SIGTERM)
+	o.export(database) // from now on, leat verify reads the database itself, which needs this release's schema
 	broker := o.serve(serve)
 	o.trade()
 	o.run("leat archive --to nightly; leat verify --archive nightly")
