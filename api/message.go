@@ -49,6 +49,7 @@ type Published struct {
 	Error           *ProblemItem     `json:"error,omitempty" doc:"with partial=true: why this message was not stored"`
 	Version         int64            `json:"version,omitempty" doc:"versioned streams: number of the message among those of its routing key, from 1"`
 	PublishedAt     *time.Time       `json:"publishedAt,omitempty" doc:"only if the first message has expectedBasis, and this one is no duplicate"`
+	Unroutable      bool             `json:"unroutable,omitempty" doc:"only in a transaction with calls: the channel is an exchange, and no link took the message"`
 }
 
 // PublishResult is the response to a publish. It has one element for each message, in the same order.

@@ -1,6 +1,10 @@
 package api
 
-import "leat/eventstore/domain"
+import (
+	"time"
+
+	"leat/eventstore/domain"
+)
 
 // Transaction publishes, acks, commits and cancels atomically. It has 1 to 100 parts.
 type Transaction struct {
@@ -10,12 +14,21 @@ type Transaction struct {
 	Cancel  []TransactionCancel  `json:"cancel,omitempty" nullable:"false" doc:"runs before the publishes, which can so replace a key's waiting messages"`
 
 	NoAutoCause bool `json:"noAutoCause,omitempty" doc:"by default, a transaction that acks or commits exactly one message makes it the cause of the messages without causedBy; true: it does not"`
+	Disjoint    bool `json:"disjoint,omitempty" doc:"true: refuse the transaction with invalid_field if links lead from two of its channels to the same one, or from one to another"`
 }
 
 // TransactionPublish has messages for one channel.
 type TransactionPublish struct {
 	Channel string `json:"channel"`
 	PublishRequest
+
+	Calls []OutboxCall `json:"calls,omitempty" nullable:"false" maxItems:"10000" doc:"from the forwarder of an outbox: one element for each message"`
+}
+
+// OutboxCall says who has published a message to an outbox, and when.
+type OutboxCall struct {
+	Client string    `json:"client,omitempty" maxLength:"255" doc:"name of the client. The actor becomes the producer, a slash and this name, and the message gets it in the header leat-outbox-client"`
+	At     time.Time `json:"at" doc:"time of the call. The event has it as calledAt, and the message in the header leat-outbox-time"`
 }
 
 // TransactionAck acks messages of one queue.

@@ -27,6 +27,9 @@ type Transaction struct {
 	// A transaction that acks or commits exactly one message makes it the cause of the messages without CausedBy.
 	// NoAutoCause switches that off.
 	NoAutoCause bool
+	// Disjoint refuses the transaction if messages to two of its channels may reach the same one. A caller that has grouped its
+	// messages by channel so makes sure that no consumer sees them out of order.
+	Disjoint bool
 }
 
 // TransactionResult is the outcome of a Transaction.
@@ -81,6 +84,9 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 		}
 		staged = append(staged, s)
 	}
+	if err := b.arrangePublishes(ctx, t, staged); err != nil {
+		return result, err
+	}
 	if m := b.asGroupMember(ctx, t, staged); m != nil {
 		if err := b.transactionGroups.Submit(ctx, m); err != nil {
 			return result, err
@@ -91,6 +97,19 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 		}
 	}
 	return b.transactAlone(ctx, t, staged)
+}
+
+// arrangePublishes keeps the order of an outbox's messages wherever links bring them together, and checks t.Disjoint.
+func (b Broker) arrangePublishes(ctx context.Context, t Transaction, staged []*publish.Staged) error {
+	fromOutbox := func(req PublishRequest) bool { return len(req.Messages) > 0 && !req.Messages[0].CalledAt.IsZero() }
+	if !t.Disjoint && !slices.ContainsFunc(t.Publish, fromOutbox) {
+		return nil
+	}
+	meet, err := b.publisher.Arrange(ctx, staged)
+	if meet && t.Disjoint {
+		return &domain.Error{Code: domain.InvalidField, Index: -1, Field: "disjoint", Message: "does not hold, because links bring these channels together"}
+	}
+	return err
 }
 
 // transactAlone runs a transaction step by step, with a commit of its own. It waits for locks as long as a publish does.

@@ -328,7 +328,7 @@ func (p *publishBody) buildResponse(result commands.PublishResult) (api.PublishR
 func publishedOf(m commands.Published) api.Published {
 	wire := api.Published{
 		MessageID: m.MessageID, OriginMessageID: m.OriginMessageID, Offset: m.Offset, Version: m.Version, Duplicate: m.Duplicate,
-		DeadLettered: m.DeadLettered, DeadLetteredIn: m.DeadLetteredIn, RoutedTo: append([]string{}, m.RoutedTo...),
+		DeadLettered: m.DeadLettered, DeadLetteredIn: m.DeadLetteredIn, RoutedTo: append([]string{}, m.RoutedTo...), Unroutable: m.Unroutable,
 	}
 	if !m.PublishedAt.IsZero() {
 		wire.PublishedAt = new(m.PublishedAt.UTC())

@@ -36,12 +36,14 @@ type transactionBody struct {
 		Channel          string            `json:"channel"`
 		Messages         []json.RawMessage `json:"messages"`
 		ExpectedVersions expectedVersions  `json:"expectedVersions"`
+		Calls            []api.OutboxCall  `json:"calls"`
 	} `json:"publish"`
 	Ack    []api.TransactionAck    `json:"ack"`
 	Commit []api.TransactionCommit `json:"commit"`
 	Cancel []api.TransactionCancel `json:"cancel"`
 
 	NoAutoCause bool `json:"noAutoCause"`
+	Disjoint    bool `json:"disjoint"`
 }
 
 // expectedVersions has pointers, so that null is not read as version 0.
@@ -119,7 +121,7 @@ func admitTransaction(c *call, body *transactionBody) error {
 }
 
 func (s *server) parseAcksAndCommits(c *call, body transactionBody) (t commands.Transaction, err error) {
-	t.NoAutoCause = body.NoAutoCause
+	t.NoAutoCause, t.Disjoint = body.NoAutoCause, body.Disjoint
 	for _, ack := range body.Ack {
 		if err := s.authorize(c, access.Consume, ack.Queue); err != nil {
 			return t, err
@@ -170,10 +172,27 @@ func (s *server) publishRequestsOf(c *call, body transactionBody) (requests []co
 				return nil, e
 			}
 		}
+		if err := addCalls(all.messages[before:], part.Calls, i); err != nil {
+			return nil, err
+		}
 		requests = append(requests, commands.PublishRequest{
 			Channel: part.Channel, Actor: c.actor, Messages: all.messages[before:], ExpectedVersions: part.ExpectedVersions.withoutNulls(),
 			AllowCause: s.causeAuthorizer(c, all.messages[before:]),
 		})
 	}
 	return requests, nil
+}
+
+// addCalls tells the messages of a part who has published them to an outbox, and when.
+func addCalls(messages []commands.Message, calls []api.OutboxCall, part int) error {
+	if len(calls) > 0 && len(calls) != len(messages) {
+		return invalidFieldError(fmt.Sprintf("publish[%d].calls", part), "must have one element for each message")
+	}
+	for n, call := range calls {
+		if call.At.IsZero() {
+			return invalidFieldError(fmt.Sprintf("publish[%d].calls[%d].at", part, n), "must be given")
+		}
+		messages[n].Client, messages[n].CalledAt = call.Client, call.At
+	}
+	return nil
 }

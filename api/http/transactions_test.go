@@ -68,6 +68,44 @@ func TestTransactionKeepsItsOrderAcrossLinks(t *testing.T) {
 	require.Equal(t, "1..2 1=1 2=2 next 0", s.key("a"))
 }
 
+func TestDisjointTransaction(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	for _, name := range []string{"a", "b", "c"} {
+		s.declare(name, `{}`)
+	}
+	const body = `{"disjoint":true,"publish":[{"channel":"a","messages":[{"payload":1}]},{"channel":"b","messages":[{"payload":1}]},
+		{"channel":"a","messages":[{"payload":1}]}]}`
+	s.must(201, "PUT", "/v1/links", `{"source":"a","target":"c"}`)
+	s.must(200, "POST", "/v1/transactions", body)
+	s.must(201, "PUT", "/v1/links", `{"source":"b","target":"c"}`)
+	require.Equal(t, "disjoint", s.must(422, "POST", "/v1/transactions", body).problem().Errors[0].Field)
+}
+
+func TestOutboxHeadersComeOnlyFromCalls(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("q", `{}`)
+	transact := func(status int, headers, calls string) reply {
+		return s.must(status, "POST", "/v1/transactions",
+			fmt.Sprintf(`{"publish":[{"channel":"q","messages":[{"payload":1,"headers":%s}],"calls":[%s]}]}`, headers, calls))
+	}
+	const (
+		call  = `{"client":"shop","at":"2026-01-02T04:04:05+01:00"}`
+		added = `"leat-outbox-client":"shop","leat-outbox-time":"2026-01-02T03:04:05.000000Z"`
+	)
+	for headers, want := range map[string]string{"null": "", "{ }": "", `{"a":{} }`: `"a":{},`, `{"leat-outbox-time":1}`: ""} {
+		transact(200, headers, call)
+		require.JSONEq(t, "{"+want+added+"}", string(s.poll("q", 1)[0].Headers))
+	}
+	s.publish("q", `{"payload":1,"headers":{"a":1,`+added+`}}`)
+	require.JSONEq(t, `{"a":1}`, string(s.poll("q", 1)[0].Headers), "a handler that copies headers has not used an outbox")
+
+	for _, calls := range []string{call + "," + call, `{"client":"shop"}`, `{"client":"a\nb","at":"2026-01-02T03:04:05Z"}`} {
+		require.Equal(t, domain.InvalidField, transact(422, "{}", calls).problem().Code)
+	}
+}
+
 // A group member's transaction cannot commit an offset ahead of its earlier, unfinished transaction. Only stored
 // messages count against the publish rate limit.
 func TestTransactionsOfALeaseKeepTheirOrder(t *testing.T) {

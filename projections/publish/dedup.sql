@@ -132,14 +132,14 @@ language sql immutable as $$
 $$;
 
 -- Returns the content that must match between a duplicate and its original, or null if there is no payload. It leaves
--- out distributed-tracing headers such as traceparent, and foreign causes, because they may differ on every publish attempt.
+-- out distributed-tracing headers such as traceparent, foreign causes and the call to an outbox, because they may differ on every attempt.
 create function leat_core.content(key text, content_type text, headers jsonb, payload bytea) returns bytea
 language sql stable as $$
     select convert_to(jsonb_build_array(key, coalesce(content_type, 'application/json'), coalesce(headers, '{}') - array(
         select name from jsonb_object_keys(headers) name
         where lower(name collate "C") like any ('{traceparent, tracestate, baggage, b3, x-b3-%, uber-trace-id, uberctx-%, x-amzn-trace-id,
             ot-tracer-%, ot-baggage-%, x-cloud-trace-context, grpc-trace-bin, x-datadog-%, elastic-apm-traceparent, newrelic, sentry-trace,
-            sw8, sw8-%, x-instana-%, x-dynatrace, x-honeycomb-trace, diagnostic-id, leat-foreign-causes}')
+            sw8, sw8-%, x-instana-%, x-dynatrace, x-honeycomb-trace, diagnostic-id, leat-foreign-causes, leat-outbox-client, leat-outbox-time}')
     ))::text, 'UTF8') || payload
 $$;
 

@@ -93,12 +93,14 @@ declare
     done        text;
 begin
     -- Only a recall may mark a message, so drop the mark from headers that a consumer has forwarded. A correction keeps it.
+    -- The same goes for the headers about a call to an outbox.
     if headers is not null and cause is null then
         for n in 1 .. size loop
-            if headers[n] ? 'leat-recall' or headers[n] ? 'leat-foreign-causes' then
+            if headers[n] ? 'leat-recall' or headers[n] ? 'leat-foreign-causes' or headers[n] ? 'leat-outbox-time' and (extras[n] ? 'calledAt') is not true then
                 foreign_ := foreign_ or headers[n] ? 'leat-foreign-causes';
                 if (extras[n] ? 'corrects') is not true then
-                    headers[n] := nullif(headers[n] - 'leat-recall', '{}');
+                    headers[n] := nullif(headers[n] - 'leat-recall'
+                        - case when extras[n] ? 'calledAt' then '{}' else '{leat-outbox-time,leat-outbox-client}' end::text[], '{}');
                 end if;
             end if;
         end loop;

@@ -141,6 +141,9 @@ func (c *publishColumns) add(n int, request int32, actor string, m *Message) {
 	if actor != "" {
 		setCell(&c.actors, n, i, stmt.Text(actor))
 	}
+	if !m.CalledAt.IsZero() {
+		c.addCall(n, i, actor, m)
+	}
 }
 
 // addEventData adds a member to the JSON data of message i in a batch of n messages.

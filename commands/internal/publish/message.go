@@ -47,6 +47,10 @@ type Message struct {
 	// CausedBy holds the IDs of up to 100 earlier messages that caused this one. Deduplication ignores it when
 	// comparing messages.
 	CausedBy []domain.MessageID
+	// CalledAt is when the message was published to an outbox, and Client is the name that the caller gave itself, or "". The
+	// message gets both as headers, which deduplication ignores.
+	CalledAt time.Time
+	Client   string
 }
 
 // approxBytes is roughly the size of the message on the wire.
@@ -127,6 +131,7 @@ func (m *Message) check(f *check.Faults, i int, ch core.Channel, now time.Time, 
 	}
 	m.checkExpectations(f, i)
 	m.checkCauses(f, i)
+	m.checkCall(f, i)
 	m.checkTimes(f, i, now)
 	m.checkAllowedFields(f, i, ch)
 }

@@ -58,6 +58,7 @@ type Published struct {
 	Err            *domain.Error // why the message was not stored; only in a partial request
 	Version        int64         // the message's version in a versioned stream; otherwise 0
 	PublishedAt    time.Time     // set for the new messages of a request whose first message has an ExpectedBasis
+	Unroutable     bool          // set for a message with CalledAt that no link of its exchange has taken
 }
 
 // PublishResult has the outcomes in the order of the request.

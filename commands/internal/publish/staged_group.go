@@ -19,7 +19,9 @@ type Group struct {
 // KeepsOrder reports whether the publishes of a transaction have to be written in the order of its request. That is so for AMQP,
 // and if links are involved, because several publishes may reach the same channel.
 func KeepsOrder(publishes []*Staged) bool {
-	return slices.ContainsFunc(publishes, func(s *Staged) bool { return s.submission.viaAMQP || s.submission.channel.Linked })
+	return slices.ContainsFunc(publishes, func(s *Staged) bool {
+		return s.submission.keepsOrder || s.submission.viaAMQP || s.submission.channel.Linked
+	})
 }
 
 // Add adds the publishes of a transaction. A nonzero input becomes the cause of each message without CausedBy. With follows,

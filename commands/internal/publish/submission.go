@@ -22,6 +22,7 @@ type submission struct {
 	detached         bool // messages shares no memory with the caller
 	allowPartial     bool
 	viaAMQP          bool
+	keepsOrder       bool             // its transaction has to be written in the order of the request
 	withCancel       bool             // its transaction also cancels messages
 	defaultCause     domain.MessageID // default cause for messages without CausedBy; 0: none
 	expectedVersions string           // ExpectedVersions as JSON
@@ -166,6 +167,7 @@ func (p *submission) recordOutcome(i int, a messageResult) bool {
 		if a.status == stored && p.messages[0].ExpectedBasis != "" {
 			outcome.PublishedAt = a.publishedAt
 		}
+		outcome.Unroutable = a.status == stored && p.channel.Exchange && len(a.routedTo) == 0 && !p.messages[i].CalledAt.IsZero()
 		for _, to := range a.routedTo {
 			outcome.RoutedTo = append(outcome.RoutedTo, to.channelName)
 			if to.deadLettered {

@@ -1739,6 +1739,13 @@ class Omission(TypedDict):
     """retention, period (the default one), archive (it cannot be read), limit, gap, rights or unsupported; later releases may add others"""
 
 
+class OutboxCall(TypedDict):
+    at: str
+    """time of the call. The event has it as calledAt, and the message in the header leat-outbox-time"""
+    client: NotRequired[str]
+    """name of the client. The actor becomes the producer, a slash and this name, and the message gets it in the header leat-outbox-client"""
+
+
 class Overview(TypedDict):
     alertBacklogs: NotRequired[list[Backlog]]
     """the queues that the findings name"""
@@ -2302,6 +2309,8 @@ class Published(TypedDict):
     """only if the first message has expectedBasis, and this one is no duplicate"""
     routedTo: list[str]
     """channels that got a copy through links"""
+    unroutable: NotRequired[bool]
+    """only in a transaction with calls: the channel is an exchange, and no link took the message"""
     version: NotRequired[int]
     """versioned streams: number of the message among those of its routing key, from 1"""
 
@@ -3548,6 +3557,8 @@ class Transaction(TypedDict):
     cancel: NotRequired[list[TransactionCancel]]
     """runs before the publishes, which can so replace a key's waiting messages"""
     commit: NotRequired[list[TransactionCommit]]
+    disjoint: NotRequired[bool]
+    """true: refuse the transaction with invalid_field if links lead from two of its channels to the same one, or from one to another"""
     noAutoCause: NotRequired[bool]
     """by default, a transaction that acks or commits exactly one message makes it the cause of the messages without causedBy; true: it does not"""
     publish: NotRequired[list[TransactionPublish]]
@@ -3584,6 +3595,8 @@ TransactionCommit = TypedDict(
 
 
 class TransactionPublish(TypedDict):
+    calls: NotRequired[list[OutboxCall]]
+    """from the forwarder of an outbox: one element for each message"""
     channel: str
     expectedVersions: NotRequired[dict[str, int]]
     """versioned streams: versions that up to 1000 routing keys must have before this request"""

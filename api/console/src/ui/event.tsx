@@ -20,6 +20,8 @@ interface Data {
   to?: unknown
   paused?: string
   dedupId?: string
+  /** When the message was published to an outbox. */
+  calledAt?: string
   /** The dead letter that a published message replaces, and the message that replaces a redriven one. */
   corrects?: number
   correction?: number
@@ -107,7 +109,7 @@ const times: Record<string, string> = {
 /** Says what happened, who did it, and why. took is how long a consumer had the message, in seconds. */
 export function Happened({ of: event, took, times: repeats = 1 }: { of: Event; took?: number; times?: number }) {
   const [what, by] = kindOf(event)
-  const { detail, errorClass, reason, outcome, paused, to, corrects, correction } = dataOf(event)
+  const { detail, errorClass, reason, outcome, paused, to, corrects, correction, calledAt } = dataOf(event)
   const pausedSaysWhy = outcome === 'stopped'
   const near = (at: string) => moment(at).replace(`${moment(event.at).slice(0, 10)} `, '')
   return (
@@ -120,6 +122,7 @@ export function Happened({ of: event, took, times: repeats = 1 }: { of: Event; t
           <Link href={address('/log', { query: { actor: event.actor } })}>{event.actor}</Link>
         </>
       )}
+      {calledAt && `, in an outbox since ${near(calledAt)}`}
       {corrects && (
         <>
           , as a correction of <MessageLink id={corrects} />

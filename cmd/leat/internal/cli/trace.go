@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	"github.com/spf13/cobra"
@@ -235,6 +236,9 @@ func describeEvent(m api.LineageMessage, e api.Event) string {
 		if m.ParentMessageID != 0 {
 			return fmt.Sprintf("published as correction of %d%s", m.ParentMessageID, dueAndExpiryText(e))
 		}
+		if data, _ := dataOf(e); data.CalledAt != nil {
+			return "published, in an outbox since " + cellText(data.CalledAt) + dueAndExpiryText(e)
+		}
 		return "published" + dueAndExpiryText(e)
 	case eventstore.MessageCopied:
 		if m.Returned != nil && m.Cause == "redrive" {
@@ -330,7 +334,8 @@ type eventData struct {
 	To                             any // a channel, or a list of positions
 	Admitted, Snoozed, Kept, Retry bool
 	Correction                     domain.MessageID
-	Paused                         string // why a queue was paused
+	Paused                         string     // why a queue was paused
+	CalledAt                       *time.Time // when the message was published to an outbox
 }
 
 // dataOf parses the data of an event. ok is false if a later version has written it in

@@ -1,0 +1,68 @@
+package publish
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"slices"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+	"leat/eventstore/domain"
+)
+
+func (m *Message) checkCall(f *check.Faults, i int) {
+	if !eventstore.IsLabel(m.Client) {
+		f.Invalid(i, "client", eventstore.LabelRule)
+	}
+}
+
+// callTimeLayout has a fixed width, so that times can be compared as text.
+const callTimeLayout = `"2006-01-02T15:04:05.000000Z"`
+
+// addCall records who has published message i to an outbox, and when: in its event for the log, and in its headers for consumers.
+// The actor still begins with the producer, whom the channel checks.
+func (c *publishColumns) addCall(n, i int, actor string, m *Message) {
+	at := m.CalledAt.UTC().Format(callTimeLayout)
+	c.addEventData(n, i, `"calledAt":`+at)
+	added := `"leat-outbox-time":` + at
+	if m.Client != "" {
+		name, _ := json.Marshal(m.Client) // a string has no error
+		added += `,"leat-outbox-client":` + string(name)
+		setCell(&c.actors, n, i, stmt.Text(producerOf(actor)+"/"+m.Client))
+	}
+	// The headers are a valid object. Of two members with the same name, PostgreSQL keeps the last.
+	start := "{"
+	if open := bytes.TrimSpace(bytes.TrimSuffix(bytes.TrimSpace(m.Headers), []byte("}"))); len(open) > 1 {
+		start = string(open) + ","
+	}
+	setCell(&c.headers, n, i, stmt.Text(start+added+"}"))
+}
+
+const channelsMeetSQL = `-- commands.channelsMeet
+with recursive reached (source, id) as (
+    select s.id, s.id from unnest($1::integer[]) s (id)
+    union
+    select r.source, l.target_id
+    from reached r
+    cross join lateral (select l.target_id from leat.links l where l.source_id = r.id and l.enabled offset 0) l
+)
+select count(*) > count(distinct r.id) from reached r`
+
+// Arrange reports whether messages to different channels of a transaction may reach the same one, and then has the publishes written in
+// the order of the request. It asks the database, because the cache may not know of a new link yet.
+func (pub *Publisher) Arrange(ctx context.Context, publishes []*Staged) (meet bool, err error) {
+	channels := make([]domain.ChannelID, len(publishes))
+	for i, s := range publishes {
+		channels[i] = s.submission.channel.ID
+	}
+	slices.Sort(channels)
+	if err := stmt.QueryRow(ctx, pub.env.Pool, channelsMeetSQL, []any{slices.Compact(channels)}, &meet); err != nil {
+		return false, stmt.NotExecuted(err)
+	}
+	for _, s := range publishes {
+		s.submission.keepsOrder = meet
+	}
+	return meet, nil
+}
