@@ -59,7 +59,7 @@ func enumFlagChoices() map[string][]string {
 	for _, verb := range words("count list recover return purge") {
 		values["dead-letters "+verb+" --reason"] = eventstore.DeathReasons()
 	}
-	for _, verb := range words("run status skip") {
+	for _, verb := range words("run status skip send") {
 		values["outbox "+verb+" --from"] = words("postgres:// file:/")
 	}
 	for _, field := range spec.PolicyFields() {

@@ -24,7 +24,7 @@ func outboxCommand(c *cli) *cobra.Command {
 		Long: "Publish in the transactions of an application's own database. There, leat.publish writes to an outbox table,\n" +
 			"and leat outbox run forwards each committed row to the broker exactly once.",
 	}
-	cmd.AddCommand(outboxSQLCommand(), outboxRunCommand(c), outboxStatusCommand(c), outboxSkipCommand(c))
+	cmd.AddCommand(outboxSQLCommand(), outboxRunCommand(c), outboxStatusCommand(c), outboxSkipCommand(c), outboxSendCommand(c))
 	return cmd
 }
 
@@ -47,7 +47,7 @@ func outboxSQLCommand() *cobra.Command {
 		Use:   "sql",
 		Short: "Print the migration that creates the outbox in an application's database",
 		Long: "Print the migration that creates the outbox and the function leat.publish in an application's database. It needs\n" +
-			"no superuser or extension, and can be applied again.",
+			"no superuser or extension. Apply it again after an upgrade. In Leat's own database, it changes nothing.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := io.WriteString(cmd.OutOrStdout(), outbox.SQL)
 			return err
@@ -89,7 +89,7 @@ func outboxStatusCommand(c *cli) *cobra.Command {
 		Use:   "status",
 		Short: "Show the waiting rows of an outbox, and its last error",
 		Long: "Show the waiting rows of an outbox, and its last error. This needs no broker. The exit code is 3 if a forwarder\n" +
-			"fails, if the broker refuses a row, or if a row is older than --max-age.",
+			"fails, if a row is refused or set aside, or if a row is older than --max-age.",
 	}
 	from := requireOutboxURL(cmd)
 	maxAge := cmd.Flags().Duration("max-age", time.Minute, "how long a row may wait")
@@ -111,6 +111,8 @@ func outboxStatusCommand(c *cli) *cobra.Command {
 			return &exitError{exitDifferent, "a refused row holds back its channel: remove the cause, or the row with leat outbox skip"}
 		case s.OldestSeconds.Duration() > *maxAge:
 			return &exitError{exitDifferent, fmt.Sprintf("a row has waited for more than %s: check that leat outbox run is running", *maxAge)}
+		case s.SetAside > 0:
+			return &exitError{exitDifferent, "a row is set aside: delete it with leat outbox skip, or send it without its dedupId with leat outbox send"}
 		default:
 			return nil
 		}
@@ -128,6 +130,8 @@ func outboxStatusTable(t *table, s *outbox.Status) {
 	}
 	t.row("forwarded", s.Forwarded)
 	t.row("expired", s.Expired)
+	t.row("duplicates", s.Duplicates)
+	t.row("unroutable", s.Unroutable)
 	if s.LastErrorAt != nil {
 		t.row("last error", terminalSafe(s.LastError))
 		t.row("last error at", s.LastErrorAt)
@@ -135,20 +139,26 @@ func outboxStatusTable(t *table, s *outbox.Status) {
 	for _, r := range s.Refused {
 		t.row("refused", terminalSafe(fmt.Sprintf("row %d for %s, attempt %d: %s", r.Row, r.Channel, r.Attempts, r.Error)))
 	}
+	for _, r := range s.SetAsideRows {
+		t.row("set aside", terminalSafe(fmt.Sprintf("row %d for %s: %s", r.Row, r.Channel, r.Error)))
+	}
+	if more := s.SetAside - int64(len(s.SetAsideRows)); more > 0 {
+		t.row("set aside", fmt.Sprintf("%d more, in the table leat.outbox_set_aside", more))
+	}
 }
 
 func outboxSkipCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "skip <id>",
-		Short: "Delete a row that the broker refuses, so that its channel continues",
-		Long:  "Delete a row that the broker refuses, so that its channel continues. leat outbox status shows the row's ID.",
+		Short: "Delete a row that the broker refuses, or that is set aside",
+		Long:  "Delete a row that the broker refuses, so that its channel continues, or one that is set aside. leat outbox status shows\nthe row's ID.",
 	}
 	from := requireOutboxURL(cmd)
-	all := cmd.Flags().Bool("all", false, "also delete the rows that wait behind it")
+	all := cmd.Flags().Bool("all", false, "also delete the rows that wait behind it, or for a row that is set aside, the other such rows of its channel")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		id, err := strconv.ParseInt(args[0], 10, 64)
+		id, err := parseRowID(cmd, args[0])
 		if err != nil {
-			return usageErrorf(cmd, "%q is not the ID of a row", args[0])
+			return err
 		}
 		skipped, err := outbox.Skip(cmd.Context(), *from, id, *all)
 		if errors.Is(err, outbox.ErrNotRefused) {
@@ -162,4 +172,39 @@ func outboxSkipCommand(c *cli) *cobra.Command {
 		})
 	}
 	return cmd
+}
+
+func outboxSendCommand(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "send <id>",
+		Short: "Send a row that is set aside, without its dedupId",
+		Long: "Send a row that is set aside, without its dedupId. The row returns to the outbox, and the broker stores it beside the\n" +
+			"message that has used the dedupId. leat outbox status shows the row's ID.",
+	}
+	from := requireOutboxURL(cmd)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		id, err := parseRowID(cmd, args[0])
+		if err != nil {
+			return err
+		}
+		sent, err := outbox.Send(cmd.Context(), *from, id)
+		if errors.Is(err, outbox.ErrNotSetAside) {
+			return &exitError{exitNoResult, err.Error()}
+		} else if err != nil {
+			return err
+		}
+		return c.printer(cmd).show(sent, func(t *table) {
+			t.row("row", sent.Row)
+			t.row("channel", terminalSafe(sent.Channel))
+		})
+	}
+	return cmd
+}
+
+func parseRowID(cmd *cobra.Command, text string) (int64, error) {
+	id, err := strconv.ParseInt(text, 10, 64)
+	if err != nil {
+		return 0, usageErrorf(cmd, "%q is not the ID of a row", text)
+	}
+	return id, nil
 }

@@ -40,7 +40,14 @@ func TestOutbox(t *testing.T) {
 	outbox(exitNoResult, "skip", "2")
 	require.Equal(t, "1\n", outbox(exitOK, "skip", "1", "--field", "deleted").Out)
 	require.Eventually(t, func() bool { return clitest.InDatabase(t, app, `select count(*) from leat.outbox`) == "0" }, timeout, 10*time.Millisecond)
+
+	clitest.InDatabase(t, app, `select leat.publish_batch('orders', '{3,4}'::text[], dedup_ids => '{a,a}', actor => 'checkout')`)
+	require.Regexp(t, `published, in an outbox since \d.*/checkout`, broker.Leat("trace", broker.Take("orders").MessageID.String()))
+	require.Regexp(t, `set aside +row 4 for orders: dedup_conflict`, outbox(exitDifferent, "status").Out)
+	outbox(exitNoResult, "send", "3")
+	require.Equal(t, "orders\n", outbox(exitOK, "send", "4", "--field", "channel").Out)
+	require.JSONEq(t, "4", string(broker.Take("orders").Payload))
 	require.Equal(t, exitOK, forwarder.Interrupt())
-	require.JSONEq(t, `{"name":"shop","waiting":0,"oldestSeconds":0,"forwarded":1,"expired":0,"failing":false,"refused":[]}`,
-		outbox(exitOK, "status", "-o", "json").Out)
+	require.JSONEq(t, `{"name":"shop","waiting":0,"oldestSeconds":0,"forwarded":3,"expired":0,"duplicates":0,"unroutable":0,
+		"failing":false,"refused":[],"setAside":0,"setAsideRows":[]}`, outbox(exitOK, "status", "-o", "json").Out)
 }

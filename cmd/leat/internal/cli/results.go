@@ -54,6 +54,7 @@ var resultTypesByCommand = func() map[string][]resultType {
 	add(listResult[api.RelayList]("relays"), "relay list")
 	add(objectResult[outbox.Status](), "outbox status")
 	add(objectResult[outbox.Skipped](), "outbox skip")
+	add(objectResult[outbox.Sent](), "outbox send")
 	add(objectResult[api.Mirror](), "mirror declare", "mirror show", "mirror skip")
 	add(listResult[api.MirrorList]("mirrors"), "mirror list")
 	add(objectResult[api.Schedule](), "schedule declare", "schedule show", "schedule pause", "schedule resume")

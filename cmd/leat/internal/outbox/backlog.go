@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -12,9 +11,9 @@ import (
 
 // Limits of a batch. A request may have 10,000 messages, 16 MiB and 100 parts, and the ledger's mark is one of each.
 const (
-	batchRows     = 5000
-	batchBytes    = 2 << 20 // a batch ends with the row that reaches this size
-	batchChannels = 99
+	batchRows  = 5000
+	batchBytes = 2 << 20 // a batch ends with the row that reaches this size
+	batchParts = 99
 )
 
 // backlog is what one forwarder knows of the waiting rows: their channels, and where each begins. With it, a batch reads
@@ -24,18 +23,18 @@ type backlog struct {
 	channels map[string]*cursor
 	snapshot string // of the last discovery; the cursors cover all rows that it sees
 	origin   string // identifies the server and the table, outside of which the snapshot means nothing
-	turn     int64  // counts the batches
-	wasAlone bool   // the last batch was that of an isolated channel
+
+	limit        int       // of the rows in a batch, while they grow again after a refusal; 0: batchRows
+	suspect      int64     // ID of a row that may have caused a refusal, and gets a batch of its own
+	wasRetry     bool      // the last batch was the retry of a refused row
+	inOrderUntil time.Time // batches are not regrouped until then, because the broker has refused one that was
 }
 
 // cursor is the place of a channel that may have waiting rows.
 type cursor struct {
-	first int64 // no known row has a lower ID
-	turn  int64 // the last batch that has read the channel
-	// A channel with a limit is isolated: it gets batches of its own, with at most so many rows, so that its
-	// refusals void no other channel's batch.
-	limit     int
-	notBefore time.Time
+	first     int64     // no known row has a lower ID
+	refused   bool      // the channel is held back. Its first row is retried in a batch of its own, which voids no other channel's
+	notBefore time.Time // of that retry
 }
 
 // emptySnapshot sees no transaction.
@@ -102,7 +101,7 @@ where r.channel not in (select e.channel from ended e)`
 // readRefusals holds back the channels whose refused row is not due for a retry.
 func (b *backlog) readRefusals(ctx context.Context, tx pgx.Tx) error {
 	for _, c := range b.channels {
-		c.notBefore = time.Time{}
+		c.refused, c.notBefore = false, time.Time{}
 	}
 	var (
 		channel string
@@ -111,7 +110,7 @@ func (b *backlog) readRefusals(ctx context.Context, tx pgx.Tx) error {
 	rows, _ := tx.Query(ctx, refusalsSQL) // ForEachRow returns the error
 	_, err := pgx.ForEachRow(rows, []any{&channel, &wait}, func() error {
 		if c := b.channels[channel]; c != nil {
-			c.limit = max(c.limit, 1)
+			c.refused = true
 			c.notBefore = time.Now().Add(min(wait, idleInterval)) // an operator may skip the row meanwhile
 		}
 		return nil
@@ -128,46 +127,26 @@ func (b *backlog) untilDue() time.Duration {
 	return wait
 }
 
-// choose returns the channels of the next batch, and its limit of rows. The channels that have waited longest come first.
-// Isolated ones get at most every other batch, however many they are.
+// choose returns the channels of the next batch, and its limit of rows: either all channels that are not held back, or the one whose
+// retry has been due for longest. Retries get at most every other batch, however many they are.
 func (b *backlog) choose() (channels []string, limit int) {
-	var shared, isolated []string
+	var retry string
 	now := time.Now()
 	for channel, c := range b.channels {
-		switch {
-		case c.notBefore.After(now):
-		case c.limit > 0:
-			isolated = append(isolated, channel)
-		default:
-			shared = append(shared, channel)
+		if !c.refused {
+			channels = append(channels, channel)
+		} else if !c.notBefore.After(now) && (retry == "" || c.notBefore.Before(b.channels[retry].notBefore)) {
+			retry = channel
 		}
 	}
-	byTurn := func(x, y string) int {
-		return cmp.Or(cmp.Compare(b.channels[x].turn, b.channels[y].turn), cmp.Compare(b.channels[x].first, b.channels[y].first))
+	if b.wasRetry = retry != "" && (len(channels) == 0 || !b.wasRetry); b.wasRetry {
+		return []string{retry}, 1
 	}
-	b.turn++
-	b.wasAlone = len(isolated) > 0 && (len(shared) == 0 || !b.wasAlone)
-	if b.wasAlone {
-		channel := slices.MinFunc(isolated, byTurn)
-		return []string{channel}, b.channels[channel].limit
-	}
-	slices.SortFunc(shared, byTurn)
-	return shared[:min(len(shared), batchChannels)], batchRows
+	return channels, cmp.Or(b.limit, batchRows)
 }
 
-// nextRowsSQL returns the first rows of some channels, and a row of nulls for a channel that has none.
-const nextRowsSQL = `-- outbox.nextRows
-select ` + rowColumns + `
-from (
-    select c.name, o.*, sum(o.size) over (rows unbounded preceding) - o.size as bytes_before
-    from unnest($1::text[], $2::bigint[]) c (name, first)
-    left join lateral (select o.* from leat.outbox o where o.channel = c.name and o.id >= c.first order by o.id limit $3) o on true
-    limit $3
-) o
-where o.id is null or o.bytes_before < $4`
-
-// next returns the rows of the next batch, grouped by channel. tx has to read from one snapshot: otherwise a transaction
-// that commits after the discovery could have some of its rows before a cursor, and the later ones would overtake them.
+// next returns the rows of the next batch. tx has to read from one snapshot: otherwise a transaction that commits
+// after the discovery could have some of its rows before a cursor, and the later ones would overtake them.
 func (b *backlog) next(ctx context.Context, tx pgx.Tx) ([]row, error) {
 	if _, err := b.discover(ctx, tx); err != nil {
 		return nil, err
@@ -176,46 +155,37 @@ func (b *backlog) next(ctx context.Context, tx pgx.Tx) ([]row, error) {
 		return nil, err
 	}
 	channels, limit := b.choose()
-	if len(channels) == 0 {
-		return nil, nil
+	s := selection{limit: limit, suspect: b.suspect, mayRegroup: time.Now().After(b.inOrderUntil)}
+	if err := b.merge(ctx, tx, channels, &s); err != nil || len(s.keys) == 0 {
+		return nil, err
 	}
-	firsts := make([]int64, len(channels))
-	for i, channel := range channels {
-		firsts[i] = b.channels[channel].first
-	}
-	rows, err := readRows(ctx, tx, nextRowsSQL, channels, firsts, limit, batchBytes)
-	for i := range rows {
-		if r := &rows[i]; r.id == 0 {
-			delete(b.channels, r.channel)
-		} else if c := b.channels[r.channel]; c.turn != b.turn {
-			c.turn, c.first = b.turn, r.id
-		}
-	}
-	return slices.DeleteFunc(rows, func(r row) bool { return r.id == 0 }), err
+	return readRows(ctx, tx, s.parts())
 }
 
-// passed doubles the limit of isolated channels whose rows have left the outbox, until they share batches again.
+// passed notes that the broker has stored a batch. After a retry, or a suspect, that has passed alone, the next rows may well be
+// refused. So batches then start small, and double.
 func (b *backlog) passed(parts []part) {
-	for _, p := range parts {
-		if c := b.channels[p.Channel]; c != nil {
-			if c.limit *= 2; c.limit >= batchRows {
-				c.limit = 0
-			}
-		}
+	switch {
+	case len(parts) > 0 && parts[0].IDs[0] == b.suspect, b.wasRetry:
+		b.limit, b.suspect = 2, 0
+	case b.limit*2 >= batchRows:
+		b.limit = 0
+	default:
+		b.limit *= 2
 	}
 }
 
-// isolate narrows a refusal down to one row, over the next batches. suspects are the parts that may have caused it,
-// and index is that of the refused message, or -1. It reports whether the first row of the only suspect is the cause.
-func (b *backlog) isolate(suspects []part, index int) (found bool) {
-	limit := max(index, 1)
-	if len(suspects) > 1 {
-		limit = batchRows
+// narrow has the next batches find the row that has caused a refusal. They keep the order, because no channel is held back yet.
+// suspect is the first row that may be the cause, or 0 if the broker has named none. It reports whether the batch had only that row.
+func (b *backlog) narrow(parts []part, suspect int64) (found bool) {
+	switch found = countRows(parts) == 1; {
+	case found && b.wasRetry:
+	case found:
+		b.limit, b.suspect = 0, 0
+	case suspect != 0:
+		b.suspect = suspect
+	default:
+		b.limit = 1
 	}
-	for _, p := range suspects {
-		if c := b.channels[p.Channel]; c != nil {
-			c.limit = limit
-		}
-	}
-	return len(suspects) == 1 && (index == 0 || len(suspects[0].IDs) == 1)
+	return found
 }

@@ -11,32 +11,120 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/api"
+	"leat/eventstore"
 )
+
+// rowKey identifies a row.
+type rowKey struct {
+	channel string
+	id      int64
+}
 
 // row is a waiting message.
 type row struct {
-	channel string
-	id      int64
-	expired bool
+	rowKey
 	message api.Message
+	call    api.OutboxCall
+	// deadline is the message's ExpiresAt by this host's clock, which may differ from the database's.
+	deadline time.Time
+	expired  bool
 }
 
-// rowColumns omits a time to deliver that has passed, because the broker refuses one that is a day old.
-const rowColumns = `o.name, coalesce(o.id, 0), coalesce(o.expires_at <= now(), false), o.payload, coalesce(o.routing_key, ''), o.headers::text,
-    coalesce(o.content_type, ''), coalesce(o.priority, 0), case when o.deliver_at > now() then o.deliver_at end, o.expires_at,
-    coalesce(o.dedup_id, ''), o.caused_by`
+// part names consecutive rows of a batch that have the same channel, in ascending order. It is stored as JSON.
+type part struct {
+	Channel string  `json:"channel"`
+	IDs     []int64 `json:"ids"`
+}
 
-// readRows runs a query that selects rowColumns.
-func readRows(ctx context.Context, tx pgx.Tx, sql string, args ...any) (all []row, err error) {
+func addToParts(parts []part, key rowKey) []part {
+	if len(parts) == 0 || parts[len(parts)-1].Channel != key.channel {
+		parts = append(parts, part{Channel: key.channel})
+	}
+	last := &parts[len(parts)-1]
+	last.IDs = append(last.IDs, key.id)
+	return parts
+}
+
+// partsOf groups consecutive rows of a channel.
+func partsOf(rows []row) (parts []part) {
+	for i := range rows {
+		parts = addToParts(parts, rows[i].rowKey)
+	}
+	return parts
+}
+
+func countRows(parts []part) (n int) {
+	for _, p := range parts {
+		n += len(p.IDs)
+	}
+	return n
+}
+
+// isRegrouped reports whether some rows come before others with lower IDs.
+func isRegrouped(parts []part) bool {
+	for i := 1; i < len(parts); i++ {
+		if before := parts[i-1].IDs; parts[i].IDs[0] < before[len(before)-1] {
+			return true
+		}
+	}
+	return false
+}
+
+// fromSpansSQL finds the rows that spansOf names. It leaves the planner no choice: with the statistics of an empty table, that would
+// compare each row of a channel with each element of a list of IDs.
+const fromSpansSQL = `
+from unnest($1::text[], $2::bigint[], $3::bigint[]) s (channel, first, last)
+cross join lateral (select o.ctid, o.* from leat.outbox o where o.channel = s.channel and o.id between s.first and s.last order by o.id offset 0) o`
+
+// spansOf returns the arguments of fromSpansSQL: the channel, and the first and last ID, of each run of consecutive IDs.
+func spansOf(parts []part) []any {
 	var (
-		r row
-		m = &r.message
+		channels      []string
+		firsts, lasts []int64
 	)
-	rows, _ := tx.Query(ctx, sql, args...) // ForEachRow returns the error
-	_, err = pgx.ForEachRow(rows, []any{
-		&r.channel, &r.id, &r.expired, &m.PayloadBase64, &m.RoutingKey, (*[]byte)(&m.Headers),
-		&m.ContentType, &m.Priority, &m.DeliverAt, &m.ExpiresAt, &m.DedupID, &m.CausedBy,
+	for _, p := range parts {
+		for i, id := range p.IDs {
+			if i > 0 && id == p.IDs[i-1]+1 {
+				lasts[len(lasts)-1] = id
+			} else {
+				channels, firsts, lasts = append(channels, p.Channel), append(firsts, id), append(lasts, id)
+			}
+		}
+	}
+	return []any{channels, firsts, lasts}
+}
+
+// readRowsSQL omits a time to deliver that has passed, because the broker refuses one that is a day old. It also omits the headers that
+// a handler has copied from an earlier call. An outbox may lack the column client, and the name then refers to that of the outer query.
+const readRowsSQL = `-- outbox.readRows
+select r.*
+from (select null::text as client offset 0) missing
+cross join lateral (
+    select o.channel, o.id, o.payload, o.routing_key, (o.headers - '{leat-outbox-client,leat-outbox-time}'::text[])::text, o.content_type,
+        o.priority, case when o.deliver_at > statement_timestamp() then o.deliver_at end, o.expires_at, coalesce(o.dedup_id, ''), o.caused_by,
+        coalesce(client, ''), o.created_at, statement_timestamp()` + fromSpansSQL + `
+) r`
+
+// readRows returns the rows that parts name, in that order, as far as they exist.
+func readRows(ctx context.Context, tx pgx.Tx, parts []part) ([]row, error) {
+	var (
+		r     row
+		m     = &r.message
+		now   time.Time
+		all   = make([]row, 0, countRows(parts))
+		began = time.Now()
+	)
+	rows, _ := tx.Query(ctx, readRowsSQL, spansOf(parts)...) // ForEachRow returns the error
+	_, err := pgx.ForEachRow(rows, []any{
+		&r.channel, &r.id, &m.PayloadBase64, &m.RoutingKey, (*[]byte)(&m.Headers), &m.ContentType,
+		&m.Priority, &m.DeliverAt, &m.ExpiresAt, &m.DedupID, &m.CausedBy, &r.call.Client, &r.call.At, &now,
 	}, func() error {
+		if m.ExpiresAt != nil {
+			r.deadline, r.expired = began.Add(m.ExpiresAt.Sub(now)), !m.ExpiresAt.After(now)
+		}
+		if !eventstore.IsLabel(r.call.Client) { // which characters leat.publish refuses depends on the database's locale
+			r.call.Client = ""
+		}
 		all = append(all, r)
 		r = row{}
 		return nil
@@ -44,33 +132,12 @@ func readRows(ctx context.Context, tx pgx.Tx, sql string, args ...any) (all []ro
 	return all, err
 }
 
-// part names the rows of one channel in a batch. It is stored as JSON.
-type part struct {
-	Channel string  `json:"channel"`
-	IDs     []int64 `json:"ids"`
-}
-
-// partsOf groups consecutive rows of a channel.
-func partsOf(rows []row) (parts []part) {
-	for i := range rows {
-		if i == 0 || rows[i].channel != rows[i-1].channel {
-			parts = append(parts, part{Channel: rows[i].channel})
-		}
-		last := &parts[len(parts)-1]
-		last.IDs = append(last.IDs, rows[i].id)
-	}
-	return parts
-}
-
 const deleteRowsSQL = `-- outbox.deleteRows
-delete from leat.outbox o where o.channel = $1 and o.id = any ($2)`
+delete from leat.outbox d where d.ctid = any (array(select o.ctid` + fromSpansSQL + `))`
 
 func deleteRows(ctx context.Context, tx pgx.Tx, parts []part) error {
-	var statements pgx.Batch
-	for _, p := range parts {
-		statements.Queue(deleteRowsSQL, p.Channel, p.IDs)
-	}
-	return tx.SendBatch(ctx, &statements).Close()
+	_, err := tx.Exec(ctx, deleteRowsSQL, spansOf(parts)...)
+	return err
 }
 
 // progress is the outbox's side of the protocol. The zero value is that of a new outbox.
@@ -111,14 +178,14 @@ func (p *progress) write(ctx context.Context, tx pgx.Tx) error {
 	return err
 }
 
-// settle ends the pending batch as the ledger has decided.
-func (p *progress) settle(ctx context.Context, tx pgx.Tx, outcome mark) error {
+// settle ends the pending batch as the ledger has decided. It returns the rows that it has set aside.
+func (p *progress) settle(ctx context.Context, tx pgx.Tx, outcome mark) (aside []part, err error) {
 	parts := p.parts
 	p.last, p.token, p.parts = outcome, "", nil
 	if outcome.Void {
-		return nil
+		return setAside(ctx, tx, parts, outcome.Conflicts)
 	}
-	return deleteRows(ctx, tx, parts)
+	return nil, deleteRows(ctx, tx, parts)
 }
 
 // stamp makes rows the pending batch, and returns them. It deletes those that have expired instead, and returns them apart.
@@ -135,22 +202,14 @@ func (p *progress) stamp(ctx context.Context, tx pgx.Tx, rows []row) (live []row
 	return rows, expired, err
 }
 
-const pendingRowsSQL = `-- outbox.pendingRows
-select ` + rowColumns + `
-from (select o.channel as name, o.* from leat.outbox o where o.channel = $1 and o.id = any ($2)) o
-order by o.id`
-
 // pendingRows reads the rows of the pending batch again. It returns none if the batch has to be voided, because
 // one of them has expired or was deleted.
-func (p *progress) pendingRows(ctx context.Context, tx pgx.Tx) (all []row, err error) {
-	for _, part := range p.parts {
-		rows, err := readRows(ctx, tx, pendingRowsSQL, part.Channel, part.IDs)
-		if err != nil || len(rows) < len(part.IDs) || slices.ContainsFunc(rows, func(r row) bool { return r.expired }) {
-			return nil, err
-		}
-		all = append(all, rows...)
+func (p *progress) pendingRows(ctx context.Context, tx pgx.Tx) ([]row, error) {
+	rows, err := readRows(ctx, tx, p.parts)
+	if err != nil || len(rows) < countRows(p.parts) || slices.ContainsFunc(rows, func(r row) bool { return r.expired }) {
+		return nil, err
 	}
-	return all, nil
+	return rows, nil
 }
 
 // The backoff doubles from a quarter of a second up to 15 s, unless the broker asks for more.
@@ -164,8 +223,7 @@ returning attempts`
 
 // refusal is a row that the broker has refused.
 type refusal struct {
-	channel    string
-	id         int64
+	rowKey
 	reason     string
 	retryAfter time.Duration
 }

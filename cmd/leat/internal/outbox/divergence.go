@@ -30,13 +30,11 @@ select count(*) from leat.outbox`
 
 // explain describes how the outbox and the ledger differ.
 func (f *forwarder) explain(ctx context.Context, p *progress, head mark) (*DivergedError, error) {
-	var waiting, pending int64
+	var waiting int64
 	if err := f.conn.QueryRow(ctx, countRowsSQL).Scan(&waiting); err != nil {
 		return nil, fmt.Errorf("count the waiting rows: %w", err)
 	}
-	for _, part := range p.parts {
-		pending += int64(len(part.IDs))
-	}
+	pending := int64(countRows(p.parts))
 	repeats := func(most int64) string {
 		if min(most, waiting) == 0 {
 			return fmt.Sprintf("the waiting rows (%d) are sent, and none is a repeat", waiting)

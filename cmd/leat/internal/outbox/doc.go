@@ -1,5 +1,5 @@
 // Package outbox forwards the messages that an application publishes in its own database to a broker, each exactly once.
-// docs/guides/publishing.md describes it for users.
+// docs/guides/outbox.md describes it for users.
 //
 // # The protocol
 //
@@ -14,15 +14,15 @@
 // database has never recorded means that one side is a clone or was restored, and the forwarder stops.
 //
 // A batch that the broker refuses may still be on its way from another forwarder. So it is voided, by a mark without messages,
-// before its rows join another batch.
+// before its rows join another batch. That mark also names the rows to set aside, so the decision outlasts a crash.
 //
 // # Reading order
 //
 // schema.sql is the application's side. forwarder.go has the loop, batch.go steps 1 and 3, and ledger.go step 2. backlog.go finds
-// and chooses the rows, and doorbell.go waits for them. status.go has what an operator does.
+// the rows, order.go chooses those of a batch, and doorbell.go waits for them. status.go and set_aside.go have what an operator does.
 //
 // # Stored data
 //
-// Later releases have to open the tables and the marks. A change of the tables needs a higher format, and a step in schema.sql
-// that upgrades the earlier ones.
+// Later releases have to open the tables and the marks. A change of the tables needs a step in schema.sql that upgrades the earlier
+// ones, and a forwarder has to work before that step. It needs a higher format only if earlier forwarders have to stop.
 package outbox

@@ -93,6 +93,7 @@ type forwarder struct {
 	token    string    // of the last batch that this forwarder has stamped
 	outcome  *mark     // how the pending batch has ended, until that is settled
 	refusal  *refusal  // why it was voided, until that is recorded
+	counts   counts    // of its rows, until they are recorded
 }
 
 func newForwarder(ctx context.Context, config Config) (*forwarder, error) {
@@ -105,7 +106,7 @@ func newForwarder(ctx context.Context, config Config) (*forwarder, error) {
 	// The statistics of a table that is usually empty say nothing about a backlog.
 	database.Set("enable_seqscan", "off")
 	database.Set("enable_bitmapscan", "off")
-	f := &forwarder{Config: config, database: database, ledger: ledger{config.Broker, ledgerPrefix + config.Name}}
+	f := &forwarder{Config: config, database: database, ledger: ledger{broker: config.Broker, stream: ledgerPrefix + config.Name}}
 	return f, f.connect(ctx)
 }
 
@@ -185,6 +186,9 @@ func (f *forwarder) verify(ctx context.Context) (progress, error) {
 		}
 		if !f.started {
 			f.Logger.Info("forwarding the outbox", "name", f.Name, "stream", f.ledger.stream)
+			if e, err := readExtent(ctx, f.conn); err == nil && !e.setsAside {
+				f.Logger.Warn("this outbox cannot set rows aside: apply the migration of leat outbox sql again")
+			}
 		}
 		f.started, f.verified = true, true
 		return p, nil
@@ -218,8 +222,8 @@ func (f *forwarder) reconcile(ctx context.Context, p progress, head mark) error 
 // All of that takes one commit.
 func (f *forwarder) advance(ctx context.Context, more bool) (p progress, rows []row, err error) {
 	var (
-		expired  []part
-		attempts int
+		expired, aside []part
+		attempts       int
 	)
 	err = locked(ctx, f.conn, func(tx pgx.Tx) (err error) {
 		if p, err = readProgress(ctx, tx); err != nil {
@@ -230,7 +234,10 @@ func (f *forwarder) advance(ctx context.Context, more bool) (p progress, rows []
 		p.name = f.Name
 		changed := f.outcome != nil && p.isDecidedBy(*f.outcome)
 		if changed {
-			err = p.settle(ctx, tx, *f.outcome)
+			aside, err = p.settle(ctx, tx, *f.outcome)
+		}
+		if err == nil {
+			err = f.counts.write(ctx, tx)
 		}
 		if err == nil && f.refusal != nil {
 			attempts, err = f.refusal.write(ctx, tx)
@@ -256,21 +263,33 @@ func (f *forwarder) advance(ctx context.Context, more bool) (p progress, rows []
 	if r := f.refusal; r != nil && attempts%20 == 1 { // about every five minutes
 		f.Logger.Warn("the broker refuses a row, which holds back its channel", "channel", r.channel, "row", r.id, "error", r.reason, "attempts", attempts)
 	}
-	for _, part := range expired {
-		f.Logger.Warn("deleted rows that have expired", "channel", part.Channel, "count", len(part.IDs), "firstRow", part.IDs[0], "lastRow", part.IDs[len(part.IDs)-1])
-	}
-	f.backlog.passed(expired)
-	f.outcome, f.refusal = nil, nil
+	f.logRows(slog.LevelWarn, "deleted rows that have expired", expired)
+	f.logRows(slog.LevelWarn, "set aside rows whose dedupId was used for other content: see leat outbox status", aside)
+	f.outcome, f.refusal, f.counts = nil, nil, counts{}
 	return p, rows, nil
 }
 
+// logRows logs a line for each channel among parts.
+func (f *forwarder) logRows(level slog.Level, message string, parts []part) {
+	byChannel := map[string][]int64{}
+	for _, p := range parts {
+		byChannel[p.Channel] = append(byChannel[p.Channel], p.IDs...)
+	}
+	for channel, ids := range byChannel {
+		f.Logger.Log(context.Background(), level, message, "channel", channel, "count", len(ids), "firstRow", ids[0], "lastRow", ids[len(ids)-1])
+	}
+}
+
 // send has the ledger decide the pending batch.
-func (f *forwarder) send(ctx context.Context, p *progress, rows []row) error {
-	var refused error
-	outcome, err := f.ledger.append(ctx, p, rows)
-	if len(rows) > 0 && mayBeTheRows(err) {
-		refused = err
-		outcome, err = f.ledger.append(ctx, p, nil)
+func (f *forwarder) send(ctx context.Context, p *progress, rows []row) (err error) {
+	var (
+		outcome mark
+		results []api.Published
+	)
+	if len(rows) == 0 {
+		outcome, err = f.ledger.void(ctx, p, nil)
+	} else if outcome, results, err = f.ledger.store(ctx, p, rows); mayBeTheRows(err) {
+		outcome, err = f.voidRefused(ctx, p, err)
 	}
 	if hasCode(err, domain.VersionConflict) {
 		if current, err := f.verify(ctx); err != nil || f.outcome != nil || current.token != p.token {
@@ -284,13 +303,34 @@ func (f *forwarder) send(ctx context.Context, p *progress, rows []row) error {
 	f.outcome = &outcome
 	if !outcome.Void {
 		f.backlog.passed(p.parts)
-	} else if refused != nil {
-		if suspects, index, r := blame(refused, p.parts); f.backlog.isolate(suspects, index) {
-			r.channel, r.id = suspects[0].Channel, suspects[0].IDs[0]
-			f.refusal = &r
-		}
+		f.count(rows, results)
 	}
 	return nil
+}
+
+// voidRefused voids a batch that the broker has refused, and draws the consequences for the next ones.
+func (f *forwarder) voidRefused(ctx context.Context, p *progress, refused error) (mark, error) {
+	r, conflicts := blame(refused, p.parts)
+	if len(conflicts) > 0 {
+		e, err := readExtent(ctx, f.conn)
+		if err != nil {
+			return mark{}, err
+		}
+		if !e.setsAside {
+			conflicts = nil
+			r.reason += ". Apply the migration of leat outbox sql again, so that such a row is set aside"
+		}
+	}
+	outcome, err := f.ledger.void(ctx, p, conflicts)
+	switch {
+	case err != nil || len(conflicts) > 0:
+	case refusesField(refused, "disjoint"), isRegrouped(p.parts) && hasCode(refused, domain.UnknownField):
+		f.backlog.inOrderUntil = time.Now().Add(regroupPause)
+	case f.backlog.narrow(p.parts, r.id):
+		r.rowKey = rowKey{p.parts[0].Channel, p.parts[0].IDs[0]}
+		f.refusal = &r
+	}
+	return outcome, err
 }
 
 // isFatal reports whether retrying cannot help. At the start, that includes wrong credentials and missing rights.
@@ -304,7 +344,8 @@ func (f *forwarder) isFatal(err error) bool {
 
 const (
 	recordFailureSQL = `-- outbox.recordFailure
-update leat.outbox_state set failing = true, error = $1, failed_at = clock_timestamp()`
+insert into leat.outbox_state (format, failing, error, failed_at) values (1, true, $1, clock_timestamp())
+on conflict (format) do update set (failing, error, failed_at) = (true, excluded.error, excluded.failed_at)`
 	clearFailureSQL = `-- outbox.clearFailure
 update leat.outbox_state set failing = false where failing`
 )

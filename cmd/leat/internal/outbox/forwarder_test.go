@@ -2,9 +2,11 @@ package outbox
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -65,7 +67,7 @@ func TestForwarding(t *testing.T) {
 		require.Len(t, page.Messages, 1, "the dedup ID holds")
 		got := page.Messages[0]
 		require.Equal(t, []any{"ann", []byte{0, 255}, "image/png", 7}, []any{got.RoutingKey, got.Bytes(), got.ContentType, got.Priority})
-		require.JSONEq(t, headers, string(got.Headers))
+		require.JSONEq(t, headers, regexp.MustCompile(`, ?"leat-outbox-\w+": ?"[^"]*"`).ReplaceAllString(string(got.Headers), ""))
 		require.True(t, soon.Equal(*got.DueAt) && later.Equal(*got.ExpiresAt))
 		got, err = a.broker.Message(t.Context(), got.MessageID)
 		require.NoError(t, err)
@@ -86,7 +88,7 @@ func TestForwarding(t *testing.T) {
 		a.publish(stream, "5")
 		f.drain()
 		require.Equal(t, "1 2 3 4 5", a.stored(stream))
-		require.Equal(t, Status{Name: a.name, Forwarded: 5, Refused: []Refused{}}, a.status())
+		require.Equal(t, Status{Name: a.name, Forwarded: 5, Refused: []Refused{}, SetAsideRows: []SetAsideRow{}}, a.status())
 	})
 
 	run("rows that a restore puts back under a running forwarder are found", func(t *testing.T, a *app) {
@@ -146,7 +148,7 @@ func TestForwarding(t *testing.T) {
 				batches = append(batches, fmt.Sprint(len(p.parts), " parts, ", len(rows), " rows"))
 			}
 		}
-		require.Equal(t, []string{"99 parts, 99 rows", "52 parts, 53 rows", "1 parts, 5000 rows", "2 parts, 2 rows"}, batches)
+		require.Equal(t, []string{"99 parts, 99 rows", "52 parts, 53 rows", "2 parts, 5000 rows", "1 parts, 2 rows"}, batches)
 	})
 
 	run("times pass while rows wait", func(t *testing.T, a *app) {
@@ -161,6 +163,86 @@ func TestForwarding(t *testing.T) {
 		require.Equal(t, []int64{0, 2, 1}, []int64{status.Waiting, status.Forwarded, status.Expired})
 		require.Regexp(t, `expired.* count=1 firstRow=2 `, f.log.String())
 		require.NotContains(t, f.log.String(), "refuses")
+	})
+
+	run("a row that expires on its way stops no other", func(t *testing.T, a *app) {
+		queue, f := a.declare("q", api.ChannelSpec{}), a.forwarder()
+		f.drain()
+		a.exec(`select leat.publish($1, n::text, expires_at => now() + interval '50s') from generate_series(1, 3) n`, queue)
+		a.exec(`update leat.outbox set deliver_at = now() + interval '40s' where id = 3`)
+		p, rows, err := f.advance(t.Context(), true)
+		require.NoError(t, err)
+		rows[0].deadline = time.Now().Add(-time.Second)
+		rows[0].message.ExpiresAt = &rows[0].deadline
+		due, expires := *rows[2].message.DeliverAt, *rows[2].message.ExpiresAt
+		require.NoError(t, f.send(t.Context(), &p, rows))
+		f.drain()
+		require.Len(t, f.requests, 2, "the batch is sent again at once, without a void")
+		require.EqualValues(t, 3, a.status().Forwarded)
+		page, err := a.broker.Messages(t.Context(), queue, client.MessagesFilter{})
+		require.NoError(t, err)
+		delayed := page.Messages[len(page.Messages)-1]
+		require.WithinDuration(t, due, *delayed.DueAt, 20*time.Second)
+		require.WithinDuration(t, expires.Add(delayed.DueAt.Sub(due)), *delayed.ExpiresAt, 2*time.Millisecond)
+	})
+
+	run("the log and consumers learn who has published, and when", func(t *testing.T, a *app) {
+		queue, f := a.declare("q", api.ChannelSpec{}), a.forwarder()
+		f.ledger.broker = a.connect(client.Options{Client: "forwarder"})
+		_, err := a.broker.AlterChannel(t.Context(), queue, api.ChannelPatch{Policy: api.PolicyPatch{Producers: &[]string{"forwarder"}}})
+		require.NoError(t, err)
+		tx := a.begin()
+		for _, name := range []string{`check"out`, "backoffice"} {
+			_, err := pgtx.Publish(t.Context(), a.connect(client.Options{Client: name}), tx, queue, api.Message{Payload: []byte("1"), DedupID: "once"})
+			require.NoError(t, err)
+		}
+		_, err = tx.Exec(t.Context(), `select leat.publish_batch($1, '{2}'::text[], actor => 'import'), leat.publish($1, '3')`, queue)
+		require.NoError(t, err)
+		require.NoError(t, tx.Commit(t.Context()))
+		a.exec(`select leat.publish($1, '4', headers => '{"leat-outbox-client":"copied","leat-outbox-time":"copied"}')`, queue)
+		a.exec(`update leat.outbox set created_at = '2026-01-02 03:04:05Z'::timestamptz + id * interval '1 us'`)
+		f.drain()
+
+		var got []string
+		for _, d := range a.take(queue) {
+			var headers, data map[string]string
+			history, err := a.broker.History(t.Context(), d.MessageID)
+			require.NoError(t, errors.Join(err, json.Unmarshal(d.Headers, &headers), json.Unmarshal(history[0].Data, &data)))
+			require.Equal(t, headers["leat-outbox-time"], data["calledAt"])
+			got = append(got, history[0].Actor+" "+headers["leat-outbox-client"]+" "+data["calledAt"])
+		}
+		require.Equal(t, []string{
+			`forwarder/check"out check"out 2026-01-02T03:04:05.000001Z`, "forwarder/import import 2026-01-02T03:04:05.000003Z",
+			"forwarder/backoffice backoffice 2026-01-02T03:04:05.000004Z", "forwarder  2026-01-02T03:04:05.000005Z",
+		}, got)
+		status := a.status()
+		require.Equal(t, []int64{1, 0}, []int64{status.Duplicates, status.SetAside}, "neither counts as content")
+	})
+
+	run("duplicates and unroutable rows are counted and logged", func(t *testing.T, a *app) {
+		stream, exchange, f := a.stream("s"), a.declare("x", api.ChannelSpec{Kind: "exchange", Type: "fanout"}), a.forwarder()
+		for range 2 {
+			a.exec(`select leat.publish_batch($1, '{1,1}'::text[], dedup_ids => '{a,a}'), leat.publish($2, '1')`, stream, exchange)
+			f.drain()
+		}
+		status := a.status()
+		require.Equal(t, []int64{6, 3, 2}, []int64{status.Forwarded, status.Duplicates, status.Unroutable})
+		require.Regexp(t, `duplicates.* channel=`+stream+` count=2 firstRow=4 lastRow=5`, f.log.String())
+		require.Regexp(t, `unroutable.* channel=`+exchange+` count=1 firstRow=6`, f.log.String())
+	})
+
+	run("a database that was built from a dump of the schema", func(t *testing.T, a *app) {
+		stream := a.stream("s")
+		a.exec(`delete from leat.outbox_state`)
+		a.publish(stream, "1")
+		require.EqualValues(t, 1, a.status().Waiting)
+		f := a.forwarder()
+		f.loseResponse()
+		require.True(t, a.status().Failing)
+		f.drain()
+		require.Equal(t, "1", a.stored(stream))
+		a.exec(`delete from leat.outbox_state;` + SQL)
+		require.Equal(t, []string{"1"}, texts(t, a.db, `select format::text from leat.outbox_state`))
 	})
 
 	run("several running forwarders keep the order", func(t *testing.T, a *app) {
@@ -248,7 +330,7 @@ func TestRefusedRows(t *testing.T) {
 
 	run("the rows before a bad one pass, and those behind it after a skip", func(t *testing.T, a *app) {
 		stream, f, url := a.stream("s"), a.forwarder(), dbtest.URL(a.db)
-		a.exec(`select leat.publish_batch($1, '{1,2,3,4,5,6}'::text[], priorities => '{0,0,1}', dedup_ids => '{a,null,null,null,a}')`, stream)
+		a.exec(`select leat.publish_batch($1, '{1,2,3,4,5,6}'::text[], priorities => '{0,0,1,0,1}')`, stream)
 		f.drain()
 		require.Equal(t, "1 2", a.stored(stream))
 		require.Regexp(t, `^invalid_field: priority: cannot be given for a stream`, a.status().LastError)
@@ -260,7 +342,7 @@ func TestRefusedRows(t *testing.T) {
 
 		f.drain()
 		require.Equal(t, "1 2 4", a.stored(stream))
-		require.Regexp(t, `^dedup_conflict`, a.status().LastError)
+		require.EqualValues(t, 5, a.status().Refused[0].Row)
 		a.publish(a.channel("other"), "1")
 		skipped, err = Skip(t.Context(), url, 5, true)
 		require.NoError(t, err)

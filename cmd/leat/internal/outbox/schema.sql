@@ -4,11 +4,14 @@
 -- This is one statement, so it is atomic however it is run. Applying it again keeps all rows and grants.
 do $migration$
 declare
-    is_new boolean;
+    is_new       boolean;
+    patience     text := current_setting('lock_timeout');
+    role_name    text;
+    is_forwarder boolean;
 begin
     if to_regnamespace('leat_core') is not null then
-        raise exception 'This is Leat''s own database, where leat.publish needs no outbox.'
-            using errcode = 'feature_not_supported', hint = 'Apply the migration to the database of the application.';
+        raise notice 'This is Leat''s own database, where leat.publish needs no outbox. Nothing was changed.';
+        return;
     end if;
 
     if to_regnamespace('leat') is null then
@@ -67,12 +70,72 @@ begin
             failed_at timestamptz
         );
         comment on table leat.outbox_state is 'One row: the version of these tables, and the last error of a forwarder.';
-        insert into leat.outbox_state (format) values (1);
     end if;
     if (select s.format from leat.outbox_state s) > 1 then
         raise exception 'A newer release of Leat has created this outbox.'
             using errcode = 'feature_not_supported', hint = 'Apply the output of that release''s leat outbox sql.';
     end if;
+
+    -- These additions leave the format at 1, because a forwarder that does not know them can still do its work. They rewrite no row.
+    if to_regclass('leat.outbox_set_aside') is null then
+        -- Publishers queue up behind a statement that waits for this lock. So it waits in short turns, for about a minute in all.
+        perform set_config('lock_timeout', '200ms', true);
+        for turn in 1 .. 60 loop
+            begin
+                lock table leat.outbox_state, leat.outbox in access exclusive mode;
+                exit;
+            exception when lock_not_available or deadlock_detected then
+                if turn = 60 then
+                    raise exception 'An open transaction has been using the outbox for a minute.'
+                        using errcode = 'lock_not_available', hint = 'Apply the migration again when it has ended.';
+                end if;
+                perform pg_sleep(0.8);
+            end;
+        end loop;
+        perform set_config('lock_timeout', patience, true);
+
+        alter table leat.outbox add column if not exists client text;
+        alter table leat.outbox_state
+            add column if not exists duplicates bigint not null default 0,
+            add column if not exists unroutable bigint not null default 0;
+        create table if not exists leat.outbox_set_aside (like leat.outbox, primary key (id));
+        comment on table leat.outbox_set_aside is 'The rows whose dedup_id was used for other content. They wait for leat outbox skip or send.';
+
+        -- A forwarder's role cannot insert into leat.outbox. The row keeps its ID, and so its place in the order.
+        create or replace function leat.outbox_send(row_id bigint) returns text
+        language sql security definer set search_path = pg_catalog, pg_temp as $$
+            with taken as (delete from leat.outbox_set_aside a where a.id = row_id returning a.*)
+            insert into leat.outbox (id, channel, created_at, size, payload, routing_key, headers, content_type, priority, deliver_at, expires_at,
+                caused_by, client)
+            overriding system value
+            select id, channel, created_at, size, payload, routing_key, headers, content_type, priority, deliver_at, expires_at, caused_by, client
+            from taken
+            returning channel
+        $$;
+        comment on function leat.outbox_send is 'Puts a row that was set aside back into the outbox, without its dedup_id. Returns its channel.';
+        revoke execute on function leat.outbox_send from public;
+
+        select c.relowner::regrole into role_name from pg_class c where c.oid = 'leat.outbox'::regclass; -- a superuser may be upgrading it
+        execute format('alter table leat.outbox_set_aside owner to %1$s; alter function leat.outbox_send owner to %1$s', role_name);
+    end if;
+    if not exists (select from leat.outbox_state) then -- a dump of the schema lacks this row too
+        insert into leat.outbox_state (format) values (1) on conflict do nothing;
+    end if;
+
+    -- Whoever may read the waiting rows may read those that are set aside, and whoever may delete them too may move them.
+    for role_name, is_forwarder in
+        select case when a.grantee = 0 then 'public' else a.grantee::regrole::text end, bool_or(a.privilege_type = 'DELETE')
+        from pg_class c, aclexplode(c.relacl) a
+        where c.oid = 'leat.outbox'::regclass
+        group by a.grantee
+        having bool_or(a.privilege_type = 'SELECT')
+    loop
+        execute format('grant select on leat.outbox_set_aside to %s', role_name);
+        if is_forwarder then
+            execute format('grant insert, delete on leat.outbox_set_aside to %s', role_name);
+            execute format('grant execute on function leat.outbox_send to %s', role_name);
+        end if;
+    end loop;
 
     -- Refuses what no broker would take over HTTP. Rules that depend on the channel are left to the broker.
     create or replace function leat.publish(
@@ -91,6 +154,7 @@ begin
     declare
         bytes        bytea;
         header_bytes integer := 0;
+        client       text := nullif(current_setting('leat.client', true), '');
         fault        text;
     begin
         -- The type is checked before the payload is read as text. A cast of the caller's own type would run with the owner's rights.
@@ -125,6 +189,7 @@ begin
             when cardinality(caused_by) > 100 or (caused_by is not null and (0 < all (caused_by)) is not true)
                 then 'causedBy must have at most 100 message ids, which are greater than 0'
             when jsonb_typeof(headers) <> 'object' then 'headers must be a JSON object, not of type ' || jsonb_typeof(headers)
+            when octet_length(client) > 255 or client ~ '[[:cntrl:]]' then 'leat.client must be without control characters, and have at most 255 bytes'
             end);
 
         if fault is null and headers <> '{}' then
@@ -145,11 +210,12 @@ begin
             raise exception using message = fault, errcode = 'LE003', column = split_part(fault, ' ', 1);
         end if;
 
-        insert into leat.outbox (channel, size, payload, routing_key, headers, content_type, priority, deliver_at, expires_at, dedup_id, caused_by)
+        insert into leat.outbox (channel, size, payload, routing_key, headers, content_type, priority, deliver_at, expires_at, dedup_id, caused_by,
+            client)
         values (channel,
             octet_length(bytes) + header_bytes + octet_length(concat(routing_key, content_type, dedup_id)) + 20 * coalesce(cardinality(caused_by), 0),
             bytes, coalesce(routing_key, ''), nullif(headers, '{}'), coalesce(content_type, 'application/json'), coalesce(priority, 0),
-            deliver_at, expires_at, dedup_id, case when cardinality(caused_by) > 0 then array(select unnest(caused_by)) end);
+            deliver_at, expires_at, dedup_id, case when cardinality(caused_by) > 0 then array(select unnest(caused_by)) end, client);
 
         -- Transactions that notify commit one at a time. So only an idle forwarder is notified, which shows itself by holding this lock.
         if not pg_try_advisory_xact_lock_shared('leat.outbox'::regclass::oid::integer, 0) then
@@ -175,7 +241,9 @@ begin
     ) returns bigint[]
     language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
     declare
-        total integer := coalesce(cardinality(payloads), 0);
+        total  integer := coalesce(cardinality(payloads), 0);
+        client text := coalesce(current_setting('leat.client', true), '');
+        ids    bigint[];
     begin
         if exists (
             select from unnest(array[array_dims(payloads), array_dims(routing_keys), array_dims(headers), array_dims(content_types),
@@ -189,14 +257,19 @@ begin
             cardinality(deliver_ats), cardinality(expires_ats), cardinality(dedup_ids))
         then
             raise exception 'payloads has fewer elements than another array' using errcode = 'LE003', column = 'payloads';
+        elsif octet_length(actor) > 255 or actor ~ '[[:cntrl:]]' then
+            raise exception 'actor must be without control characters, and have at most 255 bytes' using errcode = 'LE003', column = 'actor';
         end if;
-        return array(
+        perform set_config('leat.client', coalesce(actor, client), true);
+        ids := array(
             select leat.publish(channel, m.payload, m.key, m.header, m.content_type, m.priority, m.deliver_at, m.expires_at, m.dedup_id, caused_by)
             from unnest(payloads, routing_keys, headers, content_types, priorities, deliver_ats, expires_ats, dedup_ids)
                 m (payload, key, header, content_type, priority, deliver_at, expires_at, dedup_id));
+        perform set_config('leat.client', client, true);
+        return ids;
     end
     $$;
-    comment on function leat.publish_batch is 'Stores payloads of type text, json or bytea in the outbox, and returns 0 for each. It ignores actor.';
+    comment on function leat.publish_batch is 'Stores payloads of type text, json or bytea in the outbox, and returns 0 for each.';
 
     if is_new then
         revoke execute on function leat.publish, leat.publish_batch from public;

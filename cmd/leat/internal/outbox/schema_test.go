@@ -37,12 +37,10 @@ func TestFunctionsAreLikeTheBrokers(t *testing.T) {
 	t.Parallel()
 	a, broker := newApp(t, dbtest.NewEmpty(t), ""), dbtest.Borrow(t)
 	const signaturesSQL = `select concat_ws(' ', proname, pg_get_function_arguments(oid), pg_get_function_result(oid))
-		from pg_proc where pronamespace = 'leat'::regnamespace`
+		from pg_proc where pronamespace = 'leat'::regnamespace and proname <> 'outbox_send'`
 	signatures := texts(t, a.db, signaturesSQL)
 	require.Len(t, signatures, 5)
 	require.Subset(t, texts(t, broker, signaturesSQL), signatures)
-
-	require.Contains(t, errorOf(t, broker, SQL).Message, "Leat's own database")
 
 	for _, call := range []string{
 		`publish('q', null::text)`, `publish('q', '{}'::jsonb)`, `publish('q', 1)`, `publish('q', '\x00 ff')`,
@@ -55,7 +53,8 @@ func TestFunctionsAreLikeTheBrokers(t *testing.T) {
 		`publish('q', '1', caused_by => '{0}')`, `publish('q', '1', caused_by => '{1,null}')`,
 		`publish('q', '1', caused_by => array_fill(1::bigint, '{101}'))`,
 		`publish_batch('q', '{}'::text[])`, `publish_batch('q', '{1}'::text[], '{a,b}')`, `publish_batch('q', '{{1}}'::text[])`,
-		`publish_batch('q', '{1}'::jsonb[])`,
+		`publish_batch('q', '{1}'::jsonb[])`, `publish_batch('q', '{1}'::text[], actor => E'a\nb')`,
+		`publish('q', '1') from set_config('leat.client', repeat('x', 256), true)`,
 	} {
 		got := errorOf(t, a.db, "select leat."+call)
 		want := errorOf(t, broker, `select leat_core.declare_channel('q', 'exchange', 'fanout', '{}', 'test'); select leat.`+call)
@@ -92,15 +91,18 @@ func TestMigration(t *testing.T) {
 	require.Equal(t, []string{
 		"outbox: id bigint, channel text, xid xid8, created_at timestamp with time zone, size integer, payload bytea, routing_key text, " +
 			"headers jsonb, content_type text, priority smallint, deliver_at timestamp with time zone, expires_at timestamp with time zone, " +
-			"dedup_id text, caused_by bigint[]",
+			"dedup_id text, caused_by bigint[], client text",
 		"outbox_progress: number bigint, name text, version bigint, last_token text, forwarded bigint, expired bigint, token text, parts json, " +
 			"written_at timestamp with time zone",
 		"outbox_refusals: channel text, id bigint, error text, attempts integer, refused_at timestamp with time zone, retry_at timestamp with time zone",
-		"outbox_state: format integer, failing boolean, error text, failed_at timestamp with time zone",
+		"outbox_set_aside: id bigint, channel text, xid xid8, created_at timestamp with time zone, size integer, payload bytea, routing_key text, " +
+			"headers jsonb, content_type text, priority smallint, deliver_at timestamp with time zone, expires_at timestamp with time zone, " +
+			"dedup_id text, caused_by bigint[], client text",
+		"outbox_state: format integer, failing boolean, error text, failed_at timestamp with time zone, duplicates bigint, unroutable bigint",
 	}, texts(t, a.db, `select c.relname || ': ' || string_agg(a.attname || ' ' || a.atttypid::regtype, ', ' order by a.attnum)
 		from pg_class c join pg_attribute a on a.attrelid = c.oid and a.attnum > 0
 		where c.relnamespace = 'leat'::regnamespace and c.relkind = 'r' group by c.relname order by c.relname`),
-		"applications have these tables of format 1: a change needs a new format, and a step that upgrades them")
+		"applications have these tables: a change needs a step that upgrades them")
 
 	a.exec(`update leat.outbox_state set format = format + 1`)
 	require.Contains(t, errorOf(t, a.db, SQL).Message, "newer release")
@@ -109,4 +111,20 @@ func TestMigration(t *testing.T) {
 
 	a.exec(`drop schema leat cascade`)
 	require.ErrorContains(t, Run(t.Context(), Config{From: dbtest.URL(a.db)}), "has no outbox: apply the migration")
+}
+
+func TestMigrationChangesNothingInTheBrokersDatabase(t *testing.T) {
+	t.Parallel()
+	_, url := dbtest.BorrowURL(t)
+	config, err := pgx.ParseConfig(url)
+	require.NoError(t, err)
+	var notice string
+	config.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) { notice = n.Message }
+	conn, err := pgx.ConnectConfig(t.Context(), config)
+	require.NoError(t, err)
+	defer conn.Close(t.Context())
+	_, err = conn.Exec(t.Context(), "begin read only;"+SQL+"commit")
+	require.NoError(t, err)
+	require.Contains(t, notice, "Nothing was changed")
+	require.ErrorContains(t, Run(t.Context(), Config{From: url}), "needs no outbox and no forwarder")
 }

@@ -163,6 +163,7 @@ type stepper struct {
 	requests []string // the bodies of its transactions
 	// intercept replaces the next transaction. pass sends it to the broker.
 	intercept func(pass func() (*http.Response, error)) (*http.Response, error)
+	forbidden string // a text for which a transaction is refused without details, as when a right is missing
 	transport http.Transport
 }
 
@@ -188,6 +189,9 @@ func (s *stepper) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	s.requests = append(s.requests, string(body))
+	if s.forbidden != "" && bytes.Contains(body, []byte(s.forbidden)) {
+		return &http.Response{StatusCode: http.StatusForbidden, Body: http.NoBody}, nil
+	}
 	pass := func() (*http.Response, error) {
 		sent := r.Clone(s.t.Context())
 		sent.Body = io.NopCloser(bytes.NewReader(body))

@@ -26,7 +26,7 @@ import (
 // outboxGuide returns the grants and the broker's permissions that the manual gives an outbox.
 func outboxGuide(t *testing.T) (grants string, allow []string) {
 	t.Helper()
-	page := clitest.ReadFile(t, "../../../../docs/guides/publishing.md")
+	page := clitest.ReadFile(t, "../../../../docs/guides/outbox.md")
 	grants = strings.Join(regexp.MustCompile(`(?m)^grant .* to (shop|forwarder).*;`).FindAllString(page, -1), "\n")
 	for _, found := range regexp.MustCompile(`--allow '([^']+)'`).FindAllStringSubmatch(page, -1) {
 		allow = append(allow, "--allow", found[1])
