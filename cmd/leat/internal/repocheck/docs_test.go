@@ -80,8 +80,9 @@ func TestNamesExist(t *testing.T) {
 	t.Parallel()
 	schema, err := os.ReadFile("../../../../migrations/testdata/schema.golden")
 	require.NoError(t, err)
+	outbox := clitest.ReadFile(t, "../../../../"+outboxPackage+"/schema.sql")
 	functions := map[string]bool{}
-	for _, made := range regexp.MustCompile(`(?m)^function (leat\w*\.\w+)\(`).FindAllStringSubmatch(string(schema), -1) {
+	for _, made := range regexp.MustCompile(`(?m)(?:^|create or replace )function (leat\w*\.\w+)\(`).FindAllStringSubmatch(string(schema)+outbox, -1) {
 		functions[made[1]] = true
 	}
 	texts := clitest.ReadFiles(t, sources(t))
