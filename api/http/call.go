@@ -173,7 +173,7 @@ func (c *call) write(status int, contentType string, data []byte) {
 		defer func() { _ = control.SetWriteDeadline(time.Time{}) }()
 	}
 	// A write error means that the client has disconnected, which net/http handles.
-	_, _ = c.w.Write(data) //nolint:gosec // it is always JSON, which no browser shows as a page
+	_, _ = c.w.Write(data) //nolint:gosec // it is JSON, which no browser shows as a page, or its text is escaped
 }
 
 // flush flushes the response, and returns the error of any earlier write. It unwraps the writer itself, because

@@ -61,22 +61,16 @@ func (s *server) middleware(next http.Handler) http.Handler {
 		recorder := newResponseRecorder(w, r)
 		info.recorder = recorder
 		defer s.recoverAndLogRequest(recorder, r, started)
-		if err := s.checkSender(r); err != nil {
+		if err := s.checkLocal(r); err != nil {
+			s.refuseNotLocal(&call{w: recorder, r: r}, err)
+			return
+		}
+		if err := s.checkCSRF(r); err != nil {
 			s.respondWithError(&call{w: recorder, r: r}, err)
 			return
 		}
 		next.ServeHTTP(recorder, r)
 	})
-}
-
-// checkSender applies the rules that hold for all routes, the console and RabbitMQ's management API.
-func (s *server) checkSender(r *http.Request) error {
-	if path := r.URL.EscapedPath(); path != "/livez" && path != "/readyz" {
-		if err := s.Access.CheckForwarded(r); err != nil {
-			return err
-		}
-	}
-	return s.checkHostAndCSRF(r)
 }
 
 // recoverAndLogRequest logs the request, and sends an error response if the handler panicked.

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"fmt"
+	"html"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -30,31 +31,62 @@ import (
 //     point from other clients. Only same-origin pages and allowed origins may open them
 //     (checkOrigin).
 
-// checkHostAndCSRF applies the browser protections common to all routes: it rejects unknown Host headers and cross-origin
-// writes.
-func (s *server) checkHostAndCSRF(r *http.Request) error {
-	if err := s.checkHost(r); err != nil {
-		return err
-	}
+// checkCSRF rejects cross-origin writes.
+func (s *server) checkCSRF(r *http.Request) error {
 	if err := s.crossOrigin.Check(r); err != nil {
 		return domain.NewError(api.CrossOrigin, "The browser says that another site makes this call.")
 	}
 	return nil
 }
 
-// checkHost refuses a host name that is not the broker's. An IP address is safe, because DNS cannot
-// change it. HTTP/1.0 requests have no Host header, but browsers do not send them.
+// checkLocal refuses a request to a broker without users if it may come from beyond the broker's machine.
+func (s *server) checkLocal(r *http.Request) error {
+	if path := r.URL.EscapedPath(); path == "/livez" || path == "/readyz" {
+		if _, err := netip.ParseAddr(hostName(r.Host)); err == nil || access.IsForwarded(r) { // load balancers probe like this
+			return nil
+		}
+	}
+	if err := s.Access.CheckForwarded(r); err != nil {
+		return err
+	}
+	return s.checkHost(r)
+}
+
+// checkHost refuses a Host header that does not name the broker. A broker without users listens only on loopback, so another
+// IP address is that of a proxy.
 func (s *server) checkHost(r *http.Request) error {
 	name := hostName(r.Host)
-	if !s.Access.Open() || access.IsForwarded(r) { // of the forwarded requests, only the public probes get here
-		return nil
-	}
-	if _, err := netip.ParseAddr(name); err == nil || name == "" || name == "localhost" || slices.Contains(s.Hosts, name) {
+	address, _ := netip.ParseAddr(name) // the zero address is no loopback
+	if !s.Access.Open() || address.IsLoopback() || name == "" || name == "localhost" || slices.Contains(s.Hosts, name) {
 		return nil
 	}
 	return domain.NewError(api.HostNotAllowed,
-		"A broker without users does not accept the host name %q. Behind a proxy, create the first user, after which any name works. "+
+		"A broker without users does not accept the host %q. Behind a proxy, create the first user on the broker's host with "+
+			"leat user create NAME --role admin --token, after which any name works. "+
 			"If only programs of its own machine use this name, start it with --allow-host %s (LEAT_ALLOW_HOST).", name, name)
+}
+
+const notLocalPage = `<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width">
+<title>Leat has no users yet</title>
+<h1>Leat has no users yet</h1>
+<p>%s</p>
+</html>
+`
+
+// refuseNotLocal responds with an error of checkLocal. A browser gets it as a page, because it cannot load the console.
+func (s *server) refuseNotLocal(c *call, err error) {
+	if !strings.HasPrefix(c.r.Header.Get("Accept"), "text/html") {
+		s.respondWithError(c, err)
+		return
+	}
+	p, _ := s.logAndBuildProblem(c, err)
+	if p.Status == http.StatusUnauthorized {
+		c.w.Header().Set("WWW-Authenticate", bearerChallenge)
+	}
+	c.write(p.Status, "text/html; charset=utf-8", fmt.Appendf(nil, notLocalPage, html.EscapeString(p.Detail)))
 }
 
 // hostName returns the name in a Host header, without the port and in lower case.
@@ -62,13 +94,17 @@ func hostName(host string) string {
 	return strings.ToLower(strings.TrimSuffix((&url.URL{Host: host}).Hostname(), "."))
 }
 
-// ParseHosts checks host names for Config.Hosts.
+// ParseHosts checks host names and IP addresses for Config.Hosts.
 func ParseHosts(names []string) ([]string, error) {
 	hosts := make([]string, len(names))
 	for i, name := range names {
+		if address, err := netip.ParseAddr(strings.Trim(name, "[]")); err == nil {
+			hosts[i] = address.String()
+			continue
+		}
 		hosts[i] = hostName(name)
 		if !strings.EqualFold(strings.TrimSuffix(name, "."), hosts[i]) || !hostPattern.MatchString(hosts[i]) {
-			return nil, fmt.Errorf("host %q: must be a host name such as leat.example, without scheme and port", name)
+			return nil, fmt.Errorf("host %q: must be a host name such as leat.example or an IP address, without scheme and port", name)
 		}
 	}
 	return hosts, nil

@@ -18,6 +18,8 @@ var errResponseInterrupted = errors.New("response interrupted")
 // JSON, so a client that does not know it cannot take it for a step or a result.
 const interruptedPrefix = "error: "
 
+const bearerChallenge = `Bearer realm="leat"`
+
 // respondWithError sends an error as a problem response. All handler errors pass through it.
 func (s *server) respondWithError(c *call, err error) {
 	p, retryAfter := s.logAndBuildProblem(c, err)
@@ -34,7 +36,7 @@ func (s *server) respondWithError(c *call, err error) {
 		c.w.Header().Set("Connection", "close") // a new connection may reach a broker that has its database
 	}
 	if p.Status == http.StatusUnauthorized {
-		c.w.Header().Set("WWW-Authenticate", `Bearer realm="leat"`)
+		c.w.Header().Set("WWW-Authenticate", bearerChallenge)
 	}
 	data, err := api.Marshal(p)
 	if err != nil {

@@ -63,7 +63,7 @@ type Config struct {
 	Closed      func(domain.ChannelID) // notifies local subscribers that a stream was closed; optional
 	RabbitMQ    http.Handler           // serves RabbitMQ's management API; default: not served
 	Metrics     *prometheus.Registry   // the server registers its metrics here; default: a new registry
-	Hosts       []string               // host names of the broker, besides localhost and IP addresses; see ParseHosts
+	Hosts       []string               // host names of the broker, besides localhost and loopback addresses; see ParseHosts
 	Origins     Origins                // sites whose pages may subscribe and consume; default: the broker's own host
 	Heartbeat   time.Duration          // longest silence of a subscription, or of a request that accepts heartbeats; default 15 s
 	Stuck       time.Duration          // timeout for a client that stops reading or sending; default 60 s

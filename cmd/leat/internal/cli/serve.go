@@ -62,8 +62,8 @@ func serveCommand(c *cli) *cobra.Command {
 	projections := flags.Bool("projections", true, "compute the statistics and other projections; one broker of a database is enough")
 	flags.Var(newParsedFlag(&config.Origins, "", listParser(httpapi.ParseOrigins)), "allow-origin", "origins whose pages may subscribe and consume, such as "+
 		"https://shop.example or http://localhost:*, separated by commas; default: the broker's own host")
-	flags.Var(newParsedFlag(&config.Hosts, "", listParser(httpapi.ParseHosts)), "allow-host", "host names by which direct requests may reach a broker without users, such as leat.example, "+
-		"separated by commas; localhost and IP addresses always work")
+	flags.Var(newParsedFlag(&config.Hosts, "", listParser(httpapi.ParseHosts)), "allow-host", "host names or IP addresses by which direct requests may reach a broker without users, such as leat.example, "+
+		"separated by commas; localhost and loopback addresses always work")
 	flags.Var(newParsedFlag(&config.Seal, "0", parseAge), "seal", "maximum age of an unsealed event, such as 1m; 0 disables sealing. With a signing key, the default is 1m")
 	flags.StringVar(&config.SigningKey, "signing-key", "", "file with the keys that sign checkpoints, from leat signing-key create "+
 		"(default: signing.key in --data, which a new installation gets; none with --database-url)")
