@@ -75,7 +75,8 @@ declare
 begin
     acked := offsets is not null;
     if has_table_privilege(offsets, 'select') then
-        execute format('select exists (select from %s where offset_acked > 0)', offsets) into acked;
+        select q.acked into acked
+        from leat_core.query_outbox(offsets::text, 'acked boolean', format('select exists (select from %s where offset_acked > 0)', offsets)) q (acked boolean);
     end if;
 end
 $$;
@@ -90,8 +91,9 @@ begin
         raise exception 'from cannot be acked, because the broker can read no table watermill_offsets_<topic> beside %', source
             using errcode = 'LE003', column = 'from';
     end if;
-    execute format('select last_processed_transaction_id, offset_acked from %s order by 1, 2 nulls first limit 1', offsets)
-    into part.after_transaction, part.after_offset;
+    select q.t, q.o into part.after_transaction, part.after_offset
+    from leat_core.query_outbox(offsets::text, 't xid8, o bigint',
+        format('select last_processed_transaction_id::xid8, offset_acked::bigint from %s order by 1, 2 nulls first limit 1', offsets)) q (t xid8, o bigint);
     part.after_transaction := coalesce(part.after_transaction, '0');
     part.after_offset := coalesce(part.after_offset, 0);
 end
@@ -187,7 +189,7 @@ begin
 
     -- Waits for open transactions that write to the table.
     execute format('lock table %s in share row exclusive mode', relay.source);
-    execute format('select coalesce(max("offset"), 0) from %s', relay.source) into last;
+    select coalesce(q.o, 0) into last from leat_core.query_outbox(relay.source, 'o bigint', format('select max("offset") from %s', relay.source)) q (o bigint);
     relay.parts := array[
         -- There are three ranges: rows after the old cursor, rows up to it that were written since, and future rows.
         row(old.after_transaction, old.after_offset, '18446744073709551615', 0, case when same_cluster then 1 else old.low end, last),
@@ -225,17 +227,18 @@ begin
         limit 1;
         part.last_transaction := coalesce(oldest, pg_snapshot_xmax(now_));
     end if;
-    return query execute format($q$
+    return query
+    select q.t, q.o
+    from leat_core.query_outbox(relay.source, 't xid8, o bigint', format($q$
         select r.transaction_id, r."offset"
         from %s r
-        where (r.transaction_id, r."offset") > ($1, $2)
-          and (r.transaction_id, r."offset") <= ($3, $4)
-          and r."offset" between $5 and $6
+        where (r.transaction_id, r."offset") > (%L::xid8, %L::bigint)
+          and (r.transaction_id, r."offset") <= (%L::xid8, %L::bigint)
+          and r."offset" between %L::bigint and %L::bigint
         order by r.transaction_id, r."offset"
-        limit $7 %s $q$,
-        relay.source, case when ready and relay.remove then 'for update skip locked' else '' end)
-    using part.after_transaction, part.after_offset, coalesce(part.last_transaction, '18446744073709551615'), coalesce(part.last_offset, 0),
-        part.low, part.high, most;
+        limit %s %s $q$,
+        relay.source, part.after_transaction, part.after_offset, coalesce(part.last_transaction, '18446744073709551615'), coalesce(part.last_offset, 0),
+        part.low, part.high, most, case when ready and relay.remove then 'for update skip locked' end)) q (t xid8, o bigint);
 end
 $$;
 
@@ -247,30 +250,32 @@ declare
     last integer;
     ids  bigint[];
 begin
-    execute format($q$
-        select max(m.n), leat_core.publish_batch(
-            (select c.name from leat.channels c where c.id = $1),
-            array_agg(m.payload order by m.n),
-            array_agg(coalesce(m.metadata ->> $2, '') order by m.n),
-            array_agg(case when jsonb_typeof(m.metadata::jsonb) = 'object' then m.metadata::jsonb else '{}' end
-                || jsonb_build_object('_watermill_message_uuid', m.uuid) order by m.n),
-            array_agg(case when m.bytes then 'application/octet-stream' end order by m.n),
-            deliver_ats => array_agg(case when m.due > clock_timestamp() then m.due end order by m.n),
-            actor => $3)
+    select max(m.n), leat_core.publish_batch(
+        (select c.name from leat.channels c where c.id = relay.channel_id),
+        array_agg(m.payload order by m.n),
+        array_agg(coalesce(m.metadata ->> nullif(relay.key, ''), '') order by m.n),
+        array_agg(case when jsonb_typeof(m.metadata::jsonb) = 'object' then m.metadata::jsonb else '{}' end
+            || jsonb_build_object('_watermill_message_uuid', m.uuid) order by m.n),
+        array_agg(case when m.bytes then 'application/octet-stream' end order by m.n),
+        deliver_ats => array_agg(case when d.due > clock_timestamp() then d.due end order by m.n),
+        actor => 'relay:' || relay.name)
+    into last, ids
+    from leat_core.query_outbox(relay.source, 'n bigint, uuid text, metadata json, bytes boolean, payload bytea', format($q$
+        select m.n, m.uuid::text, m.metadata::json, m.bytes, m.payload
         from (
             select r.*, sum(octet_length(r.payload)) over (order by r.n) as size
             from (
-                select k.n, r.uuid, r.metadata, b.bytes, (r.metadata ->> '_watermill_delayed_until')::timestamptz as due,
+                select k.n, r.uuid, r.metadata, b.bytes,
                     coalesce(case when b.bytes then r.payload::text::bytea else convert_to(r.payload::text, 'UTF8') end, '') as payload
-                from unnest($4, $5) with ordinality k (transaction_id, "offset", n)
+                from unnest(%L::xid8[], %L::bigint[]) with ordinality k (transaction_id, "offset", n)
                 join %s r on r.transaction_id = k.transaction_id and r."offset" = k."offset"
                 cross join lateral (select pg_typeof(r.payload) = 'bytea'::regtype) b (bytes)
             ) r
         ) m
         where m.size <= 16777216 or m.size = octet_length(m.payload) -- the first row is published even if it exceeds the limit
-        having count(*) > 0 $q$, relay.source)
-    into last, ids
-    using relay.channel_id, nullif(relay.key, ''), 'relay:' || relay.name, transactions, offsets;
+        $q$, transactions, offsets, relay.source)) m (n bigint, uuid text, metadata json, bytes boolean, payload bytea)
+    cross join lateral (select (m.metadata ->> '_watermill_delayed_until')::timestamptz) d (due)
+    having count(*) > 0;
     return coalesce(last, cardinality(offsets)); -- last is null if another session has just deleted these rows
 end
 $$;
@@ -347,8 +352,9 @@ begin
         more := true;
         relay.max_offset := greatest(relay.max_offset, (select max(o) from unnest(offsets[:n]) o));
         if relay.remove then
-            execute format('delete from %s r using unnest($1, $2) u (t, o) where r.transaction_id = u.t and r."offset" = u.o', relay.source)
-            using transactions[:n], offsets[:n];
+            perform from leat_core.query_outbox(relay.source, null, format(
+                'delete from %s r using unnest(%L::xid8[], %L::bigint[]) u (t, o) where r.transaction_id = u.t and r."offset" = u.o',
+                relay.source, transactions[:n], offsets[:n])) q (nothing boolean);
         else
             relay.parts[1].after_transaction := transactions[n];
             relay.parts[1].after_offset := offsets[n];
