@@ -175,16 +175,24 @@ where d.datname = current_database()`
 
 // copyDefaultPrivilegesSQL returns the statements that let other roles use the login's future objects as they would the
 // superuser's. The login has set these defaults for the superuser if it has acted as that.
+//
+// An entry for the whole database replaces PostgreSQL's own defaults, so those that it lacks were revoked.
 const copyDefaultPrivilegesSQL = `-- migrations.copyDefaultPrivileges
 select array(
-    select format('alter default privileges for role %I %s grant %s on %s to %s %s', $1::text,
-        'in schema ' || nullif(d.defaclnamespace, 0)::regnamespace, a.privilege_type, k.objects,
-        coalesce(nullif(a.grantee, 0)::regrole::text, 'public'), case when a.is_grantable then 'with grant option' end)
+    select format('alter default privileges for role %I %s %s', $1::text, 'in schema ' || nullif(d.defaclnamespace, 0)::regnamespace, c.change)
     from pg_default_acl d
     join (values ('r', 'tables'), ('S', 'sequences'), ('f', 'functions'), ('T', 'types'), ('n', 'schemas')) k (kind, objects)
         on k.kind = d.defaclobjtype::text
-    cross join aclexplode(d.defaclacl) a
-    where d.defaclrole = session_user::text::regrole and a.grantee not in (d.defaclrole, to_regrole($1::text)))`
+    cross join lateral (
+        select format('grant %s on %s to %s %s', a.privilege_type, k.objects,
+            coalesce(nullif(a.grantee, 0)::regrole::text, 'public'), case when a.is_grantable then 'with grant option' end)
+        from aclexplode(d.defaclacl) a
+        where a.grantee not in (d.defaclrole, to_regrole($1::text))
+        union all
+        select format('revoke all on %s from public', k.objects)
+        where d.defaclnamespace = 0 and k.kind in ('f', 'T') and not exists (select from aclexplode(d.defaclacl) a where a.grantee = 0)
+    ) c (change)
+    where d.defaclrole = session_user::text::regrole)`
 
 const (
 	isApplicationsDatabaseSQL = `-- migrations.isApplicationsDatabase

@@ -51,6 +51,8 @@ create function shop.audit() returns trigger language plpgsql as 'begin return n
 create trigger audit after insert on leat.vhosts execute function shop.audit();
 create table watermill_orders ("offset" bigserial, uuid text, payload json, metadata json, transaction_id xid8);
 alter default privileges in schema shop grant select on tables to pg_monitor;
+alter default privileges revoke execute on functions from public;
+alter default privileges revoke usage on types from public;
 comment on table leat.users is null`
 
 func TestLoginForApplications(t *testing.T) {
@@ -93,6 +95,8 @@ func TestLoginForApplications(t *testing.T) {
 	require.Equal(t, "leat_application", do("leat", `insert into carts default values; table shop.waiting; select leat.early_count(); select shop.who()`))
 	do("leat", `drop extension citext cascade`)
 	require.Equal(t, "t", do("leat", `create table shop.later (); select has_table_privilege('pg_monitor', 'shop.later', 'select')`))
+	require.Equal(t, "f", do("leat", `create function shop.secret() returns integer return 1; create domain shop.pin as integer;
+		select has_function_privilege('pg_monitor', 'shop.secret()', 'execute') or has_type_privilege('pg_monitor', 'shop.pin', 'usage')`))
 	do("reports", `alter table sales add id integer`)
 	do("leat", `drop database reports with (force)`)
 	do("leat", `create database reports`)
