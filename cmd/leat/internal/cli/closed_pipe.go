@@ -38,3 +38,12 @@ func (p printer) outputPipe() (*pipe.Writer, error) {
 	}
 	return w, nil
 }
+
+// writeLines prints messages that are not settled by that. It waits for its turn, because others may share its pipe.
+func (p printer) writeLines(text []byte) error {
+	if file, ok := unwrapEscaper(p.out).(*os.File); ok {
+		return pipe.WriteInTurn(p.out, file, text)
+	}
+	_, err := p.out.Write(text)
+	return err
+}

@@ -229,7 +229,7 @@ func (e *consumer) print(_ context.Context, d api.Delivery) error {
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if _, err := e.out.Write(text); err != nil {
+	if err := e.writeLines(text); err != nil {
 		return &printFailedError{fmt.Errorf("write message: %w", err)}
 	}
 	return nil

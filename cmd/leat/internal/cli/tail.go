@@ -116,10 +116,7 @@ func printStream(c *call, config client.SubscribeConfig, count int) error {
 	if count > 0 {
 		config.MaxBatch = 1 // with larger batches, the command could print and commit too many messages
 	}
-	write := func(_ context.Context, text []byte) error {
-		_, err := c.out.Write(text)
-		return err
-	}
+	write := func(_ context.Context, text []byte) error { return c.writeLines(text) }
 	if config.Point != "" && !config.NoCommit {
 		to, err := c.outputPipe()
 		if err != nil {

@@ -2,6 +2,7 @@ package pipe
 
 import (
 	"cmp"
+	"errors"
 	"io/fs"
 	"os"
 
@@ -27,7 +28,25 @@ func watchPipe(fd int) writeEnd {
 		_, _ = unix.FcntlInt(uintptr(fd), unix.F_SETPIPE_SZ, os.Getpagesize())
 		end.restore = func() { _, _ = unix.FcntlInt(uintptr(fd), unix.F_SETPIPE_SZ, size) } // a small pipe is only slower
 	}
+	// A command that ends while it waits for room would leave half a line, which spoils the next writer's line.
+	end.makeRoom = func(bytes int) (undo func()) {
+		if bytes <= os.Getpagesize() {
+			return func() {}
+		}
+		_, _ = unix.FcntlInt(uintptr(fd), unix.F_SETPIPE_SZ, bytes) // beyond the system's limit, the write takes several steps
+		return func() { _, _ = unix.FcntlInt(uintptr(fd), unix.F_SETPIPE_SZ, os.Getpagesize()) }
+	}
 	return end
+}
+
+// takeTurn waits until no other process writes to the pipe in its turn. It takes a record lock, which belongs to the process: one
+// of flock would be shared by all who have inherited the pipe. Where the kernel refuses it, a lone writer still works.
+func takeTurn(file *os.File) (end func()) {
+	lock := func(kind int16) error { return unix.FcntlFlock(file.Fd(), unix.F_SETLKW, &unix.Flock_t{Type: kind}) }
+	for errors.Is(lock(unix.F_WRLCK), unix.EINTR) {
+		continue
+	}
+	return func() { _ = lock(unix.F_UNLCK) }
 }
 
 // isPipeEmpty relies on a pipe keeping its unread bytes after the reader has closed it.

@@ -1,11 +1,14 @@
 package pipe_test
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -90,6 +93,48 @@ func TestReaderGetsOneTextAtATime(t *testing.T) {
 		}
 		require.NoError(t, <-outcome)
 	})
+}
+
+// The writers are processes, because a turn belongs to a process. Their lines are longer than a pipe can be made.
+func TestWritersTakeTurns(t *testing.T) {
+	const lines, length, variable = 4, 3 << 20, "PIPE_TEST_LETTER"
+	if letter := os.Getenv(variable); letter != "" {
+		file, line := os.NewFile(3, "pipe"), []byte(strings.Repeat(letter, length)+"\n")
+		write := func() error { return pipe.WriteInTurn(file, file, line) }
+		if letter != "c" {
+			w, err := pipe.NewWriter(file, file)
+			require.NoError(t, err)
+			write = func() error { return w.Write(t.Context(), line) }
+		}
+		for range lines {
+			require.NoError(t, write())
+		}
+		return
+	}
+	reader, file, err := os.Pipe()
+	require.NoError(t, err)
+	defer reader.Close()
+	var writers []*exec.Cmd
+	for _, letter := range []string{"a", "b", "c"} {
+		writer := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
+		writer.Env = append(os.Environ(), variable+"="+letter)
+		writer.ExtraFiles = []*os.File{file}
+		require.NoError(t, writer.Start())
+		writers = append(writers, writer)
+	}
+	require.NoError(t, file.Close())
+	text, err := io.ReadAll(reader)
+	require.NoError(t, err)
+	whole := 0
+	for line := range bytes.Lines(text) {
+		if bytes.Count(line, line[:1]) == length && len(line) == length+1 {
+			whole++
+		}
+	}
+	require.Equal(t, len(writers)*lines, whole)
+	for _, writer := range writers {
+		require.NoError(t, writer.Wait())
+	}
 }
 
 func TestOtherOutputs(t *testing.T) {
