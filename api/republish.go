@@ -32,7 +32,7 @@ type RepublishRequest struct {
 	// These are true by default for a recall of a queue into itself, so the client takes false to mean that they are not set.
 	Again        bool `json:"again,omitempty" doc:"whether to mark the copies with the header leat-recall, so that inboxes process them once more. Default: true for a recall of a queue into itself, unless no consumer has acked or discarded any of the ids, as after a purge"`
 	SkipRecalled bool `json:"skipRecalled,omitempty" doc:"whether to leave out the messages that an earlier recall with again has run again in the target. The default is that of again"`
-	SkipLinks    bool `json:"skipLinks,omitempty" doc:"whether to keep the copies in the target, so that they follow none of its links. The default is that of again"`
+	SkipLinks    bool `json:"skipLinks,omitempty" doc:"whether to keep the copies in the target, so that they follow none of its links. Default: true for a recall of a queue into itself, also after a purge"`
 
 	// Unmarked lets inboxes skip the copies of a recall. The client sends it as "again": false.
 	Unmarked bool `json:"-"`

@@ -118,7 +118,7 @@ func TestRecallSelects(t *testing.T) {
 }
 
 // A recall of a queue into itself marks its copies, keeps them from linked queues, and runs nothing twice. The undoing of a purge
-// does none of that, and neither does a republish of a range.
+// only keeps them from linked queues, and a republish of a range does none of that.
 func TestRecallDefaults(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -140,7 +140,8 @@ func TestRecallDefaults(t *testing.T) {
 		"acks":       {commands.RepublishRequest{AckedBy: "v42"}, [3]bool{true, true, true}},
 		"ids":        {commands.RepublishRequest{IDs: ids}, [3]bool{true, true, true}},
 		"again":      {commands.RepublishRequest{Again: new(true)}, [3]bool{true, true, true}},
-		"purged":     {req: commands.RepublishRequest{IDs: ids[1:]}},
+		"purged":     {commands.RepublishRequest{IDs: ids[1:]}, [3]bool{false, true, false}},
+		"all purged": {req: commands.RepublishRequest{IDs: ids[1:], SkipLinks: new(false)}},
 		"range":      {},
 		"trial":      {req: commands.RepublishRequest{AckedBy: "v42", Target: "shipping"}},
 		"turned off": {req: commands.RepublishRequest{AckedBy: "v42", Again: new(false), SkipLinks: new(false), SkipRecalled: new(false)}},

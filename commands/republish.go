@@ -40,7 +40,7 @@ type RepublishRequest struct {
 	IDs     []domain.MessageID // up to 50,000 messages of the source; nil does not limit the range, and an empty list selects none
 
 	// These three default to true for a recall of a queue into itself, and otherwise to false. IDs of which no consumer has
-	// acked or discarded any undo a purge, which is no such recall.
+	// acked or discarded any undo a purge, for which only SkipLinks does.
 	Again        *bool // mark the copies with the header leat-recall, so that inboxes process them again
 	SkipLinks    *bool // keep the copies in the target, so that they follow none of its links
 	SkipRecalled *bool // leave out the messages that an earlier recall with Again has run again in the target

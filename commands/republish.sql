@@ -101,6 +101,7 @@ begin
         end if;
     end if;
     if own_queue then
+        plan.skip_links := nullif(coalesce(skip_links, true), false); -- the linked channels have had their copies
         -- A list of messages that no consumer has finished undoes a purge. That runs nothing again.
         if ids is null or num_nonnulls(acked_by, plan.again, newer) > 0
             or exists (
@@ -108,7 +109,6 @@ begin
                 where e.kind in ('message.acked', 'message.discarded')) -- kinds: ends - message.purged - message.redriven
         then
             plan.again := nullif(coalesce(again, true), false);
-            plan.skip_links := nullif(coalesce(skip_links, true), false); -- the linked channels have had their copies
             plan.skip_recalled := nullif(coalesce(skip_recalled, true), false);
             plan.in_order := nullif(channel.mode = 'fifo', false);
         end if;

@@ -101,7 +101,7 @@ func TestRepublishKeepsDueTimes(t *testing.T) {
 	b.execute(`select leat_core.purge_queue(c.id, 'ann') from leat.channels c where c.kind = 'queue'`)
 
 	want := []string{"a", "b 5 7", "c", "d 2", "e 9"}
-	b.republish(commands.RepublishRequest{Source: "q", Target: "q", IDs: ids})
+	b.republish(commands.RepublishRequest{Source: "q", Target: "q", IDs: ids, SkipLinks: new(false)})
 	require.Equal(t, want, times("q"))
 	require.Equal(t, want, times("copies"))
 

@@ -2740,7 +2740,7 @@ RepublishRequest = TypedDict(
         "rate": "NotRequired[int]",
         # messages that the channel got at this time or later
         "since": "NotRequired[str]",
-        # whether to keep the copies in the target, so that they follow none of its links. The default is that of again
+        # whether to keep the copies in the target, so that they follow none of its links. Default: true for a recall of a queue into itself, also after a purge
         "skipLinks": "NotRequired[bool]",
         # whether to leave out the messages that an earlier recall with again has run again in the target. The default is that of again
         "skipRecalled": "NotRequired[bool]",

@@ -50,7 +50,7 @@ func republishStartCommand(c *cli) *cobra.Command {
 			"A recall runs again what a faulty consumer has processed: name its queue as source and target, select the messages\n" +
 			"with --acked-by or --id, and look at them and their effects with --dry-run. Such a recall has --again, --skip-links and\n" +
 			"--skip-recalled by default; --skip-links=false, for example, turns one off. If no consumer has acked or discarded any\n" +
-			"message of --id, the command undoes a purge, and all three are off by default.\n\n" +
+			"message of --id, the command undoes a purge, and has only --skip-links by default.\n\n" +
 			"In a FIFO queue, the copies are processed after the newer messages of their keys. If there are any, the recall needs\n" +
 			"--newer. Without it, the command exits with 5 if its copies have overtaken messages that came while it ran.\n\n" +
 			"A recall leaves out what still waits, and waits for room in a queue that evicts. It exits with 5 if a message or a\n" +
