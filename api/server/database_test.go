@@ -68,6 +68,7 @@ func TestURLForDisplayKeepsTLSSettings(t *testing.T) {
 	check("host=db user=me password='pw sslsni=pw' dbname=shop sslmode = verify-ca sslrootcert='my ca.pem'", "sslmode=verify-ca&sslrootcert=DIR/my%20ca.pem")
 	check("jdbc:postgresql://db/shop?user=me&password=pw&ssl=true", "sslmode=require")
 	check("file:url", "sslmode=require")
+	check(address+"?sslmode=verify-full", "sslmode=verify-full&sslrootcert=system")
 	check("service=shop", "sslmode=verify-ca")
 	check(address+"?sslrootcert=system&channel_binding=require&ssl_min_protocol_version=TLSv1.3&hostaddr=127.0.0.1",
 		"channel_binding=require&hostaddr=127.0.0.1&ssl_min_protocol_version=TLSv1.3&sslrootcert=system")

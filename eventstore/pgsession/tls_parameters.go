@@ -69,6 +69,9 @@ func (c *Config) TLSParameters() map[string]string {
 	if mode := given["sslmode"]; given["sslrootcert"] == "" && (mode == "require" || strings.HasPrefix(mode, "verify")) && c.initialCredentials.server.RootCAs != nil {
 		given["sslrootcert"] = homeFile(".postgresql/root.crt")
 	}
+	if given["sslmode"] == "verify-full" && given["sslrootcert"] == "" { // Leat then trusts the system's CAs, and libpq has to be told so
+		given["sslrootcert"] = "system"
+	}
 	for name, value := range given {
 		switch {
 		case credentialsPattern.MatchString(value): // a wrong separator has put the password here
