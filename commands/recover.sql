@@ -65,8 +65,8 @@ comment on function leat.recover is 'Recovers dead letters by id, into their que
 -- letters stay dead:
 --   - dead letters of keys whose circuit is not closed (circuit_open counts them);
 --   - dead letters that another transaction holds (busy counts them);
---   - dead letters that no link of the target takes;
---   - dead letters for which leat.recover says queue_full or kept. Warnings count them, because programs rely on the number of columns.
+--   - dead letters that no link of the target takes (unroutable counts them);
+--   - dead letters for which leat.recover says queue_full or kept (the columns of those names count them).
 create function leat.recover_all(
     queue       text,
     routing_key text default null,
@@ -79,7 +79,10 @@ create function leat.recover_all(
     error_class text default null,
     out recovered    bigint,
     out circuit_open bigint,
-    out busy         bigint
+    out busy         bigint,
+    out queue_full   bigint,
+    out kept         bigint,
+    out unroutable   bigint
 )
 language plpgsql security definer set search_path = '' as $$
 declare
@@ -90,8 +93,6 @@ declare
     filter leat.dead_filter := row(routing_key, reason, detail, error_class, died_after, coalesce(died_before, clock_timestamp()), null);
     after  bigint := 0;
     part   record;
-    unfit  bigint := 0;
-    kept   bigint := 0;
 begin
     if reason not in ('rejected', 'non_retryable', 'retries_exhausted', 'expired', 'circuit_open', 'queue_full') then
         raise exception 'reason must be rejected, non_retryable, retries_exhausted, expired, circuit_open or queue_full, or null for any'
@@ -102,22 +103,20 @@ begin
     recovered := 0;
     circuit_open := 0;
     busy := 0;
+    queue_full := 0;
+    kept := 0;
+    unroutable := 0;
     while after is not null loop
         select d.* into part from leat_core.settle_dead(id, kind, filter, after, ttl, ('sql:' || session_user) collate "default", page, target) d;
         recovered := recovered + part.done;
         circuit_open := circuit_open + part.circuit_open;
         busy := busy + part.busy;
-        unfit := unfit + part.queue_full;
+        queue_full := queue_full + part.queue_full;
         kept := kept + part.kept;
+        unroutable := unroutable + part.remaining - part.circuit_open - part.busy - part.queue_full - part.kept;
         after := part.next;
     end loop;
-    if unfit > 0 then
-        raise warning '% dead letter(s) stay (queue_full), because a queue that evicts has no room for them. Recover them when its consumers have made room.', unfit;
-    end if;
-    if kept > 0 then
-        raise warning '% dead letter(s) stay (kept), because the queue that has forwarded them has kept them too. Recover them there.', kept;
-    end if;
     perform leat_core.wake(array[id]);
 end
 $$;
-comment on function leat.recover_all is 'Recovers the dead letters of a queue that died before now, of a key, reason or time if given, and counts them.';
+comment on function leat.recover_all is 'Recovers the dead letters of a queue that died before now, of a key, reason or time if given. It counts them, and by their reason those that stay.';

@@ -471,11 +471,11 @@ func TestRecoverFromSQL(t *testing.T) {
 		require.Equal(t, []string{"recovered", "not_found", "recovered"}, got)
 		return nil
 	}))
-	require.Equal(t, []string{"(0,0,0)"}, texts(t, b.pool, `select r::text from leat.recover_all('q', detail => 'bad', error_class => 'x') r`))
-	require.Equal(t, []string{"(2,0,0)"}, texts(t, b.pool, `select r::text from leat.recover_all('q', reason => 'rejected', detail => 'bad', error_class => '') r`))
+	require.Equal(t, []string{"(0,0,0,0,0,0)"}, texts(t, b.pool, `select r::text from leat.recover_all('q', detail => 'bad', error_class => 'x') r`))
+	require.Equal(t, []string{"(2,0,0,0,0,0)"}, texts(t, b.pool, `select r::text from leat.recover_all('q', reason => 'rejected', detail => 'bad', error_class => '') r`))
 	require.Equal(t, []string{"1", "2", "3"}, payloads(b.receive("q", 3)))
 	for _, reason := range eventstore.DeathReasons() {
-		require.Equal(t, []string{"(0,0,0)"}, texts(t, b.pool, `select r::text from leat.recover_all('q', reason => $1) r`, reason))
+		require.Equal(t, []string{"(0,0,0,0,0,0)"}, texts(t, b.pool, `select r::text from leat.recover_all('q', reason => $1) r`, reason))
 	}
 	for _, wrong := range []string{
 		`select leat.recover('q', '{}')`, `select leat.recover('q', '{1}', ttl => '-1 s')`,
@@ -492,4 +492,16 @@ func refusedSQL(t *testing.T, b broker, code domain.Code, sql string) {
 	var e *domain.Error
 	require.ErrorAs(t, eventstore.FromPg(err), &e, sql)
 	require.Equal(t, code, e.Code, sql)
+}
+
+func TestRecoverAllCountsWhatStays(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	exec(t, b.pool, `select leat_core.declare_channel('nowhere', 'exchange', 'fanout', '{}', 'test')`)
+	exec(t, b.pool, `select leat_core.declare_channel('small', 'queue', 'standard', '{"limit_messages": 2, "overflow": "dropOldest"}', 'test')`)
+	exec(t, b.pool, `select leat.publish('q', 'x') from generate_series(1, 5)`)
+	exec(t, b.pool, `select leat.nack('q', array(select receipt from leat.poll('q', 5)), 'deadLetter')`)
+	require.Equal(t, []string{"(0,0,0,0,0,5)"}, texts(t, b.pool, `select r::text from leat.recover_all('q', target => 'nowhere') r`))
+	require.Equal(t, []string{"(2,0,0,3,0,0)"}, texts(t, b.pool, `select r::text from leat.recover_all('q', target => 'small') r`))
 }

@@ -85,7 +85,7 @@ func TestRedriveFromSQL(t *testing.T) {
 	dead := b.makeDead("q", "k", "1", "2", "3")
 	require.Equal(t, []string{"recovered", "not_found", "recovered"},
 		texts(t, b.pool, `select result from leat.recover('q', $1, target => 'to')`, []int64{int64(dead[1]), 1 << 40, int64(dead[1])}))
-	require.Equal(t, []string{"(2,0,0)"}, texts(t, b.pool, `select r::text from leat.recover_all('q', target => 'to', reason => 'rejected') r`))
+	require.Equal(t, []string{"(2,0,0,0,0,0)"}, texts(t, b.pool, `select r::text from leat.recover_all('q', target => 'to', reason => 'rejected') r`))
 	require.Empty(t, b.states("q"))
 	require.Equal(t, []string{"2", "1", "3"}, payloads(b.receive("to", 3)))
 	for sql, code := range map[string]domain.Code{
