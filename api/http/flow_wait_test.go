@@ -180,3 +180,30 @@ func TestAFlowSaysWhatItsMessagesAre(t *testing.T) {
 	s.must(200, "POST", "/v1/erase", `{"routingKey":"ann"}`)
 	require.Equal(t, []string{"|checkout|||true", "|checkout|||true"}, shown()[:2])
 }
+
+// Two points park a message in one queue. Each has failed until its own copy is applied.
+func TestFlowOfARepairedParkedMessage(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.awaitCauses()
+	s.declare("orders", `{"kind":"stream"}`)
+	s.declare("parked", `{}`)
+	order := s.effect("orders")
+	for _, point := range []string{"totals", "search"} {
+		path := "/v1/streams/orders/points/" + point
+		s.must(201, "PUT", path, `{"from":"earliest"}`)
+		s.must(200, "PATCH", path, `{"maxAttempts":1,"parkIn":"parked"}`)
+		s.must(200, "POST", path+"/fail", `{"offset":0,"reason":"too large"}`)
+	}
+	copies := s.poll("parked", 2)
+	s.must(200, "POST", "/v1/queues/parked/ack", `{"receipts":`+receipts(copies[1])+`}`)
+	s.must(200, "POST", "/v1/queues/parked/nack", `{"receipts":`+receipts(copies[0])+`,"action":"deadLetter"}`)
+	failures := read[api.Lineage](s.must(200, "GET", "/v1/messages/"+order.String()+"/lineage", "")).PointFailures
+	require.Len(t, failures, 1)
+	require.Equal(t, "totals", failures[0].Point)
+
+	s.must(201, "POST", "/v1/queues/parked/dead-letters/"+copies[0].MessageID.String()+"/correct", `{"payload":2}`)
+	s.awaited(order, "failed", "by point totals: parked")
+	s.must(200, "POST", "/v1/queues/parked/ack", `{"receipts":`+receipts(s.poll("parked", 1)...)+`}`)
+	require.Equal(t, "finished", s.flow(order, "wait=30s").Outcome)
+}

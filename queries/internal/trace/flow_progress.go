@@ -50,6 +50,7 @@ type FlowStep struct {
 	Paused      string           // why the queue is paused
 
 	pointWillRetry bool // the replication point will try the message again
+	parked         bool // the replication point has parked the message
 }
 
 func (p *FlowProgress) onlyDelayedStepsLeft() bool {
@@ -73,7 +74,10 @@ func ConfirmedProgress(ctx context.Context, log *history.Log, id domain.MessageI
 func flowProgress(
 	ctx context.Context, log *history.Log, id domain.MessageID, allow func(string) error, points bool,
 ) (progress FlowProgress, found map[domain.MessageID]bool, err error) {
-	var streamed []record.Creation
+	var (
+		streamed []record.Creation
+		deciding []Member
+	)
 	ready := map[int]*record.Creation{} // by the index of its step
 	err = log.ReadOnPrimary(ctx, func(v *history.View) error {
 		start, err := findFlowStart(ctx, v, id, allow)
@@ -87,7 +91,7 @@ func flowProgress(
 		}
 		progress = FlowProgress{Unconfirmed: w.causesIndexLags, TooLarge: w.limitReached}
 		found = w.visited
-		streamed = nil
+		streamed, deciding = nil, nil
 		clear(ready)
 		for _, r := range withoutSpentCopies(members) {
 			m := r.currentState
@@ -101,6 +105,7 @@ func flowProgress(
 			} else {
 				m.State = r.State
 			}
+			deciding = append(deciding, Member{ID: r.ID, ParentID: r.ParentID, Cause: r.Cause, State: m.State, Forwarded: r.Forwarded})
 			if m.State == record.Streamed || m.State == record.Trimmed {
 				streamed = append(streamed, r.creation)
 			} else if step, open := queueFlowStep(&m, t, r.Forwarded); open {
@@ -119,7 +124,7 @@ func flowProgress(
 		return progress, found, err
 	}
 	err = log.ReadCurrentState(func(db *history.Database) error {
-		steps, err := unfinishedPointSteps(ctx, db, streamed)
+		steps, err := unfinishedPointSteps(ctx, db, streamed, deciding)
 		progress.Steps = append(progress.Steps, steps...)
 		return err
 	})
@@ -294,8 +299,8 @@ end
 order by m.n, p.name`
 
 // unfinishedPointSteps returns a FlowStep for each replication point that has yet to process one of the given stream messages,
-// or has parked it (set it aside after a failure).
-func unfinishedPointSteps(ctx context.Context, db *history.Database, list []record.Creation) ([]FlowStep, error) {
+// or has parked it (set it aside after a failure), unless members show that it has been applied since.
+func unfinishedPointSteps(ctx context.Context, db *history.Database, list []record.Creation, members []Member) ([]FlowStep, error) {
 	channels := make([]int32, len(list))
 	offsets := make([]int64, len(list))
 	positions := make([]int64, len(list))
@@ -304,21 +309,20 @@ func unfinishedPointSteps(ctx context.Context, db *history.Database, list []reco
 		offsets[i] = int64(*b.Offset)
 		positions[i] = int64(b.Position)
 	}
-	return stmt.WithGenericPlan(ctx, db.Pool, func(row pgx.CollectableRow) (step FlowStep, err error) {
+	steps, err := stmt.WithGenericPlan(ctx, db.Pool, func(row pgx.CollectableRow) (step FlowStep, err error) {
 		var (
 			n      int
-			parked bool
 			point  eventstore.Point
 			reason pgtype.Text
 		)
-		if err := row.Scan(&n, &step.Point, &parked, &point.Paused, &reason); err != nil {
+		if err := row.Scan(&n, &step.Point, &step.parked, &point.Paused, &reason); err != nil {
 			return step, err
 		}
 		step.ID = list[n-1].ID
 		step.Channel = list[n-1].Channel
 		step.Status = StepPending
 		switch _, stopped := point.StoppedAt(); {
-		case parked:
+		case step.parked:
 			step.Status = StepFailed
 			step.Error = failureText("parked", reason.String)
 		case stopped:
@@ -332,4 +336,8 @@ func unfinishedPointSteps(ctx context.Context, db *history.Database, list []reco
 		}
 		return step, nil
 	}, unfinishedPointStepsSQL, channels, offsets, positions)
+	if err != nil {
+		return nil, err
+	}
+	return withoutRepairedSteps(ctx, db, steps, members)
 }

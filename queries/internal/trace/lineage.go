@@ -97,7 +97,7 @@ func ReadLineage(ctx context.Context, log *history.Log, id domain.MessageID, f L
 	})
 	if err == nil && f.PointFailures && len(streamed) > 0 {
 		err = log.ReadCurrentState(func(db *history.Database) error {
-			l.PointFailures, err = failedPointSteps(ctx, db, streamed)
+			l.PointFailures, err = failedPointSteps(ctx, db, streamed, l.Members)
 			return err
 		})
 	}
@@ -134,8 +134,8 @@ func fillLineageMembers(ctx context.Context, v *history.View, l *Lineage, path [
 }
 
 // failedPointSteps is like unfinishedPointSteps, but omits the points that only lag or are paused.
-func failedPointSteps(ctx context.Context, db *history.Database, streamed []record.Creation) (failures []FlowStep, err error) {
-	steps, err := unfinishedPointSteps(ctx, db, streamed)
+func failedPointSteps(ctx context.Context, db *history.Database, streamed []record.Creation, members []Member) (failures []FlowStep, err error) {
+	steps, err := unfinishedPointSteps(ctx, db, streamed, members)
 	for _, step := range steps {
 		if step.Status == StepFailed || step.pointWillRetry {
 			failures = append(failures, step)
