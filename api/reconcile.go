@@ -36,7 +36,7 @@ type Reconciliation struct {
 	Cancelled int64             `json:"cancelled" doc:"no effect: it was cancelled, purged, erased while it waited, or deleted with its channel"`
 	Recalled  int64             `json:"recalled,omitempty" doc:"a recall has run it again. Its last run is checked instead: as a message of its own or, if that is outside the period, under its id"`
 	Withdrawn int64             `json:"withdrawn,omitempty" doc:"it has had an effect, but that was cancelled or purged, or has expired"`
-	Undecided int64             `json:"undecided" doc:"it has stopped in a channel that the user may not read, has too many descendants, or is a copy whose headers have left the log"`
+	Undecided int64             `json:"undecided" doc:"it has stopped in a channel that the user may not read, has too many descendants, or the filter cannot be tested, because it is erased or its headers have left the log"`
 	Apart     []ReconciledApart `json:"apart" nullable:"false" doc:"the counts from underWay on, by the channel in which the messages have stopped"`
 
 	From         domain.Position `json:"from" doc:"first position of the period"`

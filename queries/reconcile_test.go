@@ -436,6 +436,13 @@ func (b books) checkFilters() {
 		got, _ := b.reconcile(c.filter)
 		assert.Equal(b.t, c.want, got, "%+v", c.filter)
 	}
+
+	// The filter might have selected an erased message, or its copy.
+	b.ok(b.broker.Erase(b.t.Context(), commands.EraseRequest{IDs: ids[1:2]}))
+	for _, source := range []string{"shop", "eu"} {
+		got, _ := b.reconcile(queries.ReconcileFilter{Source: source, Target: "invoices", Match: inFrance})
+		assert.Equal(b.t, verdicts{"undecided in ": 1}, got, source)
+	}
 }
 
 // An unrelated open transaction can put the reconciliation's cutoff between a handler's ack and the invoice that it

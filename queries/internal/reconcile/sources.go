@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"maps"
@@ -66,7 +67,7 @@ type arrival struct {
 	offset            domain.Offset // if inStream
 	inStream          bool
 	hasDedupID        bool
-	filterUndecidable bool // the filter cannot be evaluated: the original's headers are no longer in the log
+	filterUndecidable bool // the filter cannot be evaluated: the message is erased, or its original's headers have left the log
 }
 
 // eachArrival visits the messages that an event brings into its channel, with their routing keys.
@@ -216,9 +217,17 @@ func (r *reconciler) appendMatching(e *record.Event, messages []arrival, copies 
 			copies[origin] = append(copies[origin], copyAwaitingFilter{m, key, own})
 		case r.messageFilter == nil || r.messageFilter(key, e.Headers):
 			messages = appendDoubling(messages, m)
+		case isErased(e):
+			m.filterUndecidable = true
+			messages = appendDoubling(messages, m)
 		}
 	})
 	return messages
+}
+
+// isErased reports whether a published message has lost the key and the headers by which a filter might have selected it.
+func isErased(e *record.Event) bool {
+	return bytes.Contains(e.Headers, []byte(`"leat-erased"`)) && record.ErasureEventPosition(e) != 0 // the first test is far cheaper
 }
 
 // copyAwaitingFilter is a copy that cannot be filtered until the headers of its original are loaded.
@@ -236,7 +245,8 @@ func (r *reconciler) appendMatchingCopies(ctx context.Context, messages []arriva
 			if len(c.headers) > 0 {
 				headers = record.MergeObjects(headers, c.headers)
 			}
-			if r.messageFilter(c.key, headers) {
+			selected := r.messageFilter(c.key, headers)
+			if c.filterUndecidable = !selected && isErased(origin); selected || c.filterUndecidable {
 				messages = append(messages, c.arrival)
 			}
 		}

@@ -2509,7 +2509,7 @@ Reconciliation = TypedDict(
         "repeated": "list[ReconciledMessage]",
         # last position of the period that is judged; less than from if there is none
         "to": "int",
-        # it has stopped in a channel that the user may not read, has too many descendants, or is a copy whose headers have left the log
+        # it has stopped in a channel that the user may not read, has too many descendants, or the filter cannot be tested, because it is erased or its headers have left the log
         "undecided": "int",
         # no effect yet: the message, or one that it led to, is still in a queue, or ahead of a replication point of its stream
         "underWay": "int",

@@ -38,8 +38,8 @@ const reconcileHelp = "Check that each message of the source has caused exactly 
 	"  - A recall's copy of a queue's message in another queue is no new run: its effects add to those of the message.\n" +
 	"  - A dead letter that was recovered, redriven, corrected or returned is judged by what happened next. If a copy\n" +
 	"    or a correction comes back to the source, that message is checked too.\n" +
-	"  - Erased messages keep their causes, so they count as before. They have lost their keys and headers, so no\n" +
-	"    filter selects them by those.\n" +
+	"  - Erased messages keep their causes, so they count as before. They have lost their keys and headers, so with\n" +
+	"    a filter on those, they are undecided.\n" +
 	"  - Each copy of a publish descends from the published message, also along a chain of links. So to check links,\n" +
 	"    take the channel to which messages are published as the source. If the source has copies, handlers must name\n" +
 	"    their messageId, as the clients do.\n" +
@@ -237,7 +237,7 @@ func (t *reconcileTotal) warnIfIncomplete(w io.Writer, request *api.ReconcileReq
 		fmt.Fprintf(w, "leat: nothing was checked: %s has no such message up to %s\n", request.Source, cellText(t.AsOf))
 	}
 	if t.Undecided > 0 {
-		fmt.Fprintf(w, "leat: %d of %d messages are not judged: they lead to a channel that you may not read, or beyond a limit\n", t.Undecided, t.Messages)
+		fmt.Fprintf(w, "leat: %d of %d messages are not judged: they lead to a channel that you may not read or beyond a limit, or have lost what the filter tests, as by an erasure\n", t.Undecided, t.Messages)
 	}
 	if t.UnderWay > 0 && request.Within == nil {
 		fmt.Fprintln(w, "leat: messages that wait for a consumer or a replication point are under way, and become due only with --within")
