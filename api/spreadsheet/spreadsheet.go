@@ -8,6 +8,7 @@ package spreadsheet
 
 import (
 	"cmp"
+	"encoding"
 	"encoding/json"
 	"io"
 	"reflect"
@@ -116,7 +117,7 @@ func columnsOf(t reflect.Type, prefix string, index []int) (columns []column) {
 		case name == "-", f.Tag.Get("csv") == "-", !f.IsExported() && !f.Anonymous:
 		case t == reflect.TypeFor[api.Content]() && strings.HasPrefix(name, "payload"):
 			columns = append(columns, column{name: prefix + name, index: index}) // each depends on both fields
-		case inner.Kind() != reflect.Struct, inner.Implements(reflect.TypeFor[json.Marshaler]()):
+		case inner.Kind() != reflect.Struct, encodesItself(inner):
 			columns = append(columns, column{prefix + cmp.Or(name, f.Name), at, strings.Contains(options, "omit")})
 		case name == "":
 			columns = append(columns, columnsOf(inner, prefix, at)...)
@@ -125,6 +126,12 @@ func columnsOf(t reflect.Type, prefix string, index []int) (columns []column) {
 		}
 	}
 	return columns
+}
+
+// encodesItself reports whether the JSON of a struct is something else than its fields.
+func encodesItself(t reflect.Type) bool {
+	p := reflect.PointerTo(t)
+	return p.Implements(reflect.TypeFor[json.Marshaler]()) || p.Implements(reflect.TypeFor[encoding.TextMarshaler]())
 }
 
 // valueIn returns a pointer to the column's value in a row, or nil for an empty cell. A pointer needs no allocation.

@@ -105,6 +105,15 @@ b",,"text/plain","{""n"":1}"
 `, "\n", "\r\n"), file.String())
 }
 
+func TestStructThatIsTextInJSONIsOneColumn(t *testing.T) {
+	t.Parallel()
+	var m api.StreamMessage
+	m.Lease.Partition, m.Lease.Generation = 3, 90211
+	var file strings.Builder
+	require.NoError(t, spreadsheet.NewWriter(&file).Write([]api.StreamMessage{m}))
+	require.Regexp(t, `^\x{feff}lease,offset,.*\n"'3:90211",0,`, file.String())
+}
+
 func TestSemicolons(t *testing.T) {
 	t.Parallel()
 	type row struct {

@@ -66,6 +66,8 @@ func TestEveryListHasCSV_Long(t *testing.T) {
 			require.Contains(t, []int{exitOK, exitDifferent}, got.Code, "%s: %s", name, got.Errs)
 			assert.True(t, strings.HasPrefix(got.Out, "\ufeff"), name)
 			assert.NotContains(t, got.Out, "INCOMPLETE", name)
+			header, _, _ := strings.Cut(got.Out, "\r\n")
+			assert.NotRegexp(t, `\b[A-Z]`, header, "%s: only the names of Go's fields begin with a capital", name)
 			assert.True(t, len(parseCSV(t, got.Out)) > 0 || arguments[name] == "", name)
 		}
 	}
