@@ -69,7 +69,8 @@ func verifyChain(ctx context.Context, k databaseMaintainer, p printer, expect st
 	}
 	met := result.met
 	result.Took = api.SecondsOf(time.Since(began))
-	result.Intact = len(result.Faults) == 0
+	faultless := len(result.Faults) == 0
+	result.Intact = faultless && result.Seals > 0 // without a seal, nothing was verified
 	if expect != "" {
 		result.Expected = &met
 	}
@@ -88,11 +89,11 @@ func verifyChain(ctx context.Context, k databaseMaintainer, p printer, expect st
 		p.reportIncomplete("Retention has dropped the oldest events and their seals. leat verify --archive verifies those in an archive.")
 	}
 	switch {
-	case result.Intact && expect != "" && !met && result.mayHaveLostExpectedSeal():
+	case faultless && expect != "" && !met && result.mayHaveLostExpectedSeal():
 		return errors.New("retention may have dropped the expected seal during the verification: run the command again")
-	case result.Intact && expect != "" && !met && result.beginsLate && signed == nil:
+	case faultless && expect != "" && !met && result.beginsLate && signed == nil:
 		return errDigestDropped
-	case !result.Intact || (expect != "" && !met):
+	case !faultless || (expect != "" && !met):
 		return errChainBroken
 	case result.Seals == 0:
 		return errUnsealed
@@ -177,7 +178,7 @@ func (r *chainResult) addPage(page api.ChainPage) {
 }
 
 func chainTable(t *table, r chainResult) {
-	if r.Intact && r.Seals > 0 {
+	if r.Intact {
 		t.row("the log matches its seals")
 	}
 	if r.Seals > 0 {

@@ -42,3 +42,16 @@ func TestVerifyChainBesideRetention(t *testing.T) {
 	require.ErrorContains(t, verifyChain(t.Context(), &overtakenLog{}, p, "cd", 10, &signedLogRange{To: 15}), "run the command again")
 	require.ErrorIs(t, verifyChain(t.Context(), &overtakenLog{}, p, "cd", 10, &signedLogRange{To: 30}), errChainBroken)
 }
+
+type unsealedLog struct{ databaseMaintainer }
+
+func (unsealedLog) VerifyLog(context.Context, string, string) (api.ChainPage, error) {
+	return api.ChainPage{From: 1, SettledPosition: 30}, nil
+}
+
+func TestChainWithoutASealIsNotIntact(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	require.ErrorIs(t, verifyChain(t.Context(), unsealedLog{}, printer{out: &out, errOut: &out, machineReadable: true}, "", 10, nil), errUnsealed)
+	require.Contains(t, out.String(), `"intact":false`)
+}
