@@ -1,6 +1,7 @@
 package literal
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"crypto/tls"
@@ -26,9 +27,49 @@ func Text(data []byte) ([]byte, error) {
 	return text, nil
 }
 
-// ReadFile returns the Text of a file.
+// maxInput is more than any setting, list or payload needs. It keeps a wrong file or an endless pipe from using up the memory.
+const maxInput = 64 << 20
+
+// ErrTooLong says that an input has more than 64 MiB.
+var ErrTooLong = errors.New("the input has more than 64 MiB")
+
+// ReadAll is io.ReadAll for what a user names as input. It fails with ErrTooLong instead of reading without end.
+func ReadAll(r io.Reader) ([]byte, error) {
+	data, err := io.ReadAll(io.LimitReader(r, maxInput+1))
+	if len(data) > maxInput {
+		return nil, ErrTooLong
+	}
+	return data, err
+}
+
+// ReadLine is r.ReadBytes('\n') with the limit of ReadAll.
+func ReadLine(r *bufio.Reader) (line []byte, err error) {
+	for len(line) <= maxInput {
+		part, err := r.ReadSlice('\n')
+		if line = append(line, part...); !errors.Is(err, bufio.ErrBufferFull) {
+			return line, err
+		}
+	}
+	return nil, ErrTooLong
+}
+
+// ReadBytes is os.ReadFile with the limit of ReadAll.
+func ReadBytes(path string) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	data, err := ReadAll(file)
+	if errors.Is(err, ErrTooLong) {
+		err = &os.PathError{Op: "read", Path: path, Err: err}
+	}
+	return data, err
+}
+
+// ReadFile returns the Text of a file, with the limit of ReadAll.
 func ReadFile(path string) ([]byte, error) {
-	data, err := os.ReadFile(path)
+	data, err := ReadBytes(path)
 	if err != nil {
 		return nil, err
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"unicode"
@@ -343,7 +342,7 @@ func configSchemaCommand() *cobra.Command {
 // readInput reads a file, or standard input for "-".
 func readInput(cmd *cobra.Command, name string) ([]byte, error) {
 	if name == "-" {
-		return io.ReadAll(literal.TextReader(cmd.InOrStdin()))
+		return literal.ReadAll(literal.TextReader(cmd.InOrStdin()))
 	}
 	return literal.ReadFile(name)
 }

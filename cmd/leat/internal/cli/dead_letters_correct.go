@@ -3,13 +3,12 @@ package cli
 import (
 	"encoding/json"
 	"fmt"
-	"io"
-	"os"
 
 	"github.com/spf13/cobra"
 
 	"leat/api"
 	"leat/eventstore/domain"
+	"leat/eventstore/literal"
 )
 
 func deadLettersCorrectCommand(c *cli) *cobra.Command {
@@ -96,9 +95,9 @@ func correctedPayload(c *call, f *publishFlags) ([]byte, error) {
 	var payload []byte
 	var err error
 	if f.file == "" || f.file == "-" {
-		payload, err = io.ReadAll(c.cmd.InOrStdin())
+		payload, err = literal.ReadAll(c.cmd.InOrStdin())
 	} else {
-		payload, err = os.ReadFile(f.file)
+		payload, err = literal.ReadBytes(f.file)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read payload: %w", err)

@@ -62,7 +62,7 @@ func readIDFile(in io.Reader, path string) ([]domain.MessageID, error) {
 		defer file.Close()
 		in = file
 	}
-	text, err := io.ReadAll(literal.TextReader(in))
+	text, err := literal.ReadAll(literal.TextReader(in))
 	if err != nil {
 		return nil, err
 	}

@@ -8,7 +8,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore/domain"
+	"leat/eventstore/literal"
 )
+
+func TestEndlessInputIsRefused(t *testing.T) {
+	t.Parallel()
+	_, err := readIDFile(nil, "/dev/zero")
+	require.ErrorIs(t, err, literal.ErrTooLong)
+	require.Contains(t, command(t.Context(), "", "publish", "q", "--lines", "--file", "/dev/zero").Errs, "more than 64 MiB")
+	require.Contains(t, command(t.Context(), "", "migrate", "--database-url", "file:/dev/zero").Errs, "more than 64 MiB")
+}
 
 func TestIDFiles(t *testing.T) {
 	t.Parallel()

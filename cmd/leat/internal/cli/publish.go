@@ -177,7 +177,7 @@ func (f *publishFlags) openInput(c *call) (io.ReadCloser, error) {
 }
 
 func (f *publishFlags) publish(c *call, in io.Reader) error {
-	payload, err := io.ReadAll(in)
+	payload, err := literal.ReadAll(in)
 	if err != nil {
 		return fmt.Errorf("read payload: %w", err)
 	}

@@ -116,7 +116,7 @@ func (t *publishTotals) progressText() string {
 func readBatch(r *bufio.Reader, line *int, format lineEncoder) (lineBatch, error) {
 	b := lineBatch{errorByIndex: map[int]string{}}
 	for len(b.lineNumbers) < maxBatchLines && len(b.text) < maxBatchBytes {
-		text, err := r.ReadBytes('\n')
+		text, err := literal.ReadLine(r)
 		if len(text) > 0 {
 			*line++
 		}

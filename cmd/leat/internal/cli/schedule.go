@@ -3,12 +3,12 @@ package cli
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"leat/api"
+	"leat/eventstore/literal"
 )
 
 func scheduleCommand(c *cli) *cobra.Command {
@@ -53,7 +53,7 @@ func scheduleDeclareCommand(c *cli) *cobra.Command {
 			return err
 		}
 		defer in.Close()
-		payload, err := io.ReadAll(in)
+		payload, err := literal.ReadAll(in)
 		if err != nil {
 			return fmt.Errorf("read payload: %w", err)
 		}

@@ -229,9 +229,9 @@ func readSecret(cmd *cobra.Command, what string) (string, error) {
 		}
 		return string(text), nil
 	}
-	line, err := bufio.NewReader(literal.TextReader(in)).ReadString('\n')
+	line, err := literal.ReadLine(bufio.NewReader(literal.TextReader(in)))
 	if err != nil && !errors.Is(err, io.EOF) {
 		return "", fmt.Errorf("read the %s: %w", what, err)
 	}
-	return strings.TrimRight(line, "\r\n"), nil
+	return strings.TrimRight(string(line), "\r\n"), nil
 }

@@ -17,6 +17,8 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 	"gopkg.in/ini.v1"
+
+	"leat/eventstore/literal"
 )
 
 // newClient reads the settings that the AWS CLI reads: the environment first, and then the profile in the shared files.
@@ -86,7 +88,7 @@ func newTransport(secure bool, bundle string) (*http.Transport, error) {
 	if err != nil || !secure || bundle == "" {
 		return transport, err
 	}
-	text, err := os.ReadFile(bundle)
+	text, err := literal.ReadBytes(bundle)
 	if err != nil {
 		return nil, fmt.Errorf("read AWS_CA_BUNDLE: %w", err)
 	}
@@ -109,7 +111,7 @@ func readProfile() (map[string]string, error) {
 		if !named {
 			path = filepath.Join(cmp.Or(home, "/"), ".aws", shared[1])
 		}
-		text, err := os.ReadFile(path)
+		text, err := literal.ReadBytes(path)
 		if errors.Is(err, fs.ErrNotExist) || err != nil && !named {
 			continue
 		} else if err != nil {
