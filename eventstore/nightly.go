@@ -131,7 +131,7 @@ func (s *Store) AdvanceNightlyErasures(ctx context.Context, archive string, prog
 }
 
 const noteHoldingArchivesSQL = `-- eventstore.noteHoldingArchives
-update leat.nightly_archives a set holding_since = $2, holding_at = clock_timestamp() where a.archived_to + 1 < $1`
+update leat.nightly_archives a set holding_since = $2, holding_at = clock_timestamp() where a.archived_to < $1::bigint - 1`
 
 // noteHoldingArchives records, for the alert, since when nothing but nightly archives has kept the partition that goes next.
 func (r *Retention) noteHoldingArchives(ctx context.Context, state *logState) error {

@@ -103,9 +103,9 @@ select p.what,
        p.pin
 from leat_core.log_pins($1) p
 union all
-select 'archive', a.location, a.archived_to + 1
+select 'archive', a.location, least(a.archived_to, 9223372036854775806) + 1
 from leat.nightly_archives a
-where not exists (select from leat.log_begin b where b.first_position > a.archived_to + 1)
+where not exists (select from leat.log_begin b where b.first_position - 1 > a.archived_to)
 order by pin`
 
 // State returns the log's partitions, and what keeps this Retention from dropping each of them.

@@ -12,7 +12,8 @@ create function leat_core.parts(
 ) returns int8range[]
 language plpgsql stable set search_path = '' set jit = off set plan_cache_mode = force_generic_plan as $$
 declare
-    wanted int8range := int8range(after + 1, greatest(after, least(upto, 9223372036854775806)) + 1);
+    wanted int8range := int8range(case when after = 9223372036854775807 then after else after + 1 end,
+        least(greatest(after, coalesce(upto, 9223372036854775806)), 9223372036854775806) + 1);
     active bigint;
 begin
     perform from only leat.events; -- this lock keeps retention from replacing a partition

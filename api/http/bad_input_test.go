@@ -379,3 +379,14 @@ func TestRemovingRefusesEmptyAndRepeatedSelectors(t *testing.T) {
 	s.must(200, "POST", erase, `{"withoutKey":true,"channel":"q"}`)
 	require.Equal(t, "{2}", s.sql(`select array_agg(convert_from(payload, 'UTF8')) from leat.events where payload is not null`))
 }
+
+func TestLargestPosition(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("q", `{}`)
+	s.must(422, "POST", "/v1/queues/q/restore", `{"ids":[9223372036854775807]}`)
+	s.must(422, "POST", "/v1/queues/q/restore", `{"events":[9223372036854775807]}`)
+	s.must(204, "PUT", "/v1/log/archives/a", `{"location":"nightly","from":1,"to":9223372036854775807}`)
+	s.must(200, "GET", "/v1/log", "")
+	s.must(200, "GET", "/v1/status", "")
+}
