@@ -41,6 +41,9 @@ func Export(c spec.Catalog, access bool) spec.Configuration { return configure.E
 // Drift counts the objects that differ from the configuration applied last. It returns nil if there is none.
 func Drift(c spec.Catalog) (*spec.Applied, error) { return configure.Drift(c) }
 
+// ConfigurationDigest identifies the content of a file.
+func ConfigurationDigest(file spec.Configuration) string { return configure.Digest(file) }
+
 // IsLastApplied reports whether file is the configuration that was applied last.
 func IsLastApplied(c spec.Catalog, file spec.Configuration) bool {
 	return configure.IsLastApplied(c, file)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore/domain"
 	"leat/eventstore/pgsession"
@@ -58,6 +59,8 @@ type NotifierConfig struct {
 	URL string
 	// Broker is the id of this broker in leat.brokers. Default: a random text.
 	Broker string
+	// ConfigFile is the digest of the broker's configuration file, which it names in leat.brokers. Default: it has none.
+	ConfigFile string
 	// Logger gets interruptions of the connection. Default: slog.Default().
 	Logger *slog.Logger
 	// AliveEvery is how often the broker renews its row in leat.brokers. Default: 5 s.
@@ -362,8 +365,8 @@ with gone as (
     set until = clock_timestamp() + interval '1 minute'
     where b.id in (select m.id from leat.brokers m where m.until > clock_timestamp() + interval '5 minutes' and m.id <> $1 for update skip locked)
 ), own as (
-    insert into leat.brokers (id, looks, since, until)
-    values ($1, $2, clock_timestamp(), clock_timestamp() + $3::interval)
+    insert into leat.brokers (id, looks, since, until, config_file)
+    values ($1, $2, clock_timestamp(), clock_timestamp() + $3::interval, $4)
     on conflict (id) do update
     set looks = excluded.looks,
         until = excluded.until
@@ -377,12 +380,20 @@ const deregisterBrokerSQL = `-- eventstore.deregisterBroker
 delete from leat.brokers
 where id = $1`
 
+// Register returns once leat.brokers lists this broker. Run does that too, but in its own time.
+func (n *Notifier) Register(ctx context.Context, pool *pgxpool.Pool) error {
+	if _, err := pool.Exec(ctx, registerBrokerSQL, n.config.Broker, false, BrokerLife, n.config.ConfigFile); err != nil {
+		return fmt.Errorf("add the broker to leat.brokers: %w", FromPg(err))
+	}
+	return nil
+}
+
 // renewHeartbeat renews the broker's heartbeat row in leat.brokers.
 func (n *Notifier) renewHeartbeat(ctx context.Context, conn *pgx.Conn, looks bool) error {
 	bounded, cancel := withNotifierTimeout(ctx)
 	defer cancel()
 	var others int
-	if err := conn.QueryRow(bounded, registerBrokerSQL, n.config.Broker, looks, BrokerLife).Scan(&others); err != nil {
+	if err := conn.QueryRow(bounded, registerBrokerSQL, n.config.Broker, looks, BrokerLife, n.config.ConfigFile).Scan(&others); err != nil {
 		return fmt.Errorf("renew the broker's row in leat.brokers: %w", err)
 	}
 	n.mu.Lock()

@@ -78,7 +78,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	ready := b.setUpDiskMonitor(config, private)
 	id := newBrokerID()
 	b.id = id
-	b.notifier = eventstore.NewNotifier(eventstore.NotifierConfig{URL: config.DirectURL, Broker: id, Logger: logger})
+	b.notifier = eventstore.NewNotifier(eventstore.NotifierConfig{URL: config.DirectURL, Broker: id, ConfigFile: config.fileDigest(), Logger: logger})
 	b.logHead = eventstore.NewHead(b.store, b.notifier)
 	work, cancel := context.WithCancel(context.Background())
 	b.cancelRequests = cancel
@@ -230,6 +230,9 @@ func (b *broker) run(ctx context.Context, config Config, maintenance []task) err
 	group.Go(func() error { return b.commands.Run(working) })
 	group.Go(func() error { return b.mirrors.run(working) })
 	group.Go(func() error { return b.serve(working, config) })
+	if config.awaitsRollback {
+		group.Go(func() error { b.awaitRollback(working, config); return nil })
+	}
 
 	select {
 	case <-ctx.Done():

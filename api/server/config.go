@@ -46,7 +46,7 @@ type Config struct {
 	TLSKey          string          // file with the certificate's private key
 	TLSClientCA     string          // file with the CAs of client certificates; default: none
 	Issuer          access.Issuer   // OIDC issuer for single sign-on; default: none
-	Hosts           []string        // host names of the broker, besides localhost and IP addresses
+	Hosts           []string        // host names of the broker, besides localhost and loopback addresses
 	Origins         httpapi.Origins // sites whose pages may subscribe and consume; default: the broker's own host
 	Tail            string          // how the broker learns of new messages in streams; default TailAuto: from the write-ahead log while streams are read
 	Decoder         string          // output plugin for the write-ahead log; default PostgreSQL's own, pgoutput
@@ -74,6 +74,7 @@ type Config struct {
 	restoring        bool               // an archive is to fill the database, so the data folder may have lost its own
 
 	revertedConfiguration domain.Position // the config.applied event that parsedConfigFile is to replace, or 0
+	awaitsRollback        bool            // parsedConfigFile is an earlier one, but other brokers may still have the later
 
 	metricsListener net.Listener // listens on MetricsListen
 }

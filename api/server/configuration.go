@@ -12,13 +12,16 @@ import (
 	"leat/api"
 	httpapi "leat/api/http"
 	"leat/commands"
+	"leat/eventstore"
 	"leat/eventstore/domain"
+	"leat/eventstore/literal"
+	"leat/eventstore/supervise"
 	"leat/queries"
 )
 
 // readConfiguration reads the file of --config.
 func readConfiguration(name string) (*api.Configuration, error) {
-	data, err := os.ReadFile(name)
+	data, err := literal.ReadBytes(name)
 	if err != nil {
 		return nil, fmt.Errorf("read the configuration: %w", err)
 	}
@@ -47,10 +50,17 @@ func withProblemList(err error) error {
 const unloggedTablesLostSQL = `-- server.unloggedTablesLost
 select not exists (select from leat.topology_writer)`
 
-// findRevertedConfiguration returns the position of the configuration in effect if this broker's earlier file is to replace
-// it, and otherwise 0. That is so if no person has applied it and no other broker runs, because the deployment has then been
-// rolled back. It precedes the broker's first heartbeat, so that brokers that start together do not defer to each other.
-func (b *broker) findRevertedConfiguration(ctx context.Context, config Config) (domain.Position, error) {
+// fileDigest returns what the broker says of its --config in leat.brokers.
+func (c Config) fileDigest() string {
+	if c.parsedConfigFile == nil {
+		return ""
+	}
+	return commands.ConfigurationDigest(*c.parsedConfigFile)
+}
+
+// findLaterConfiguration returns the position of the configuration in effect if this broker's file is an earlier one, and no
+// person has applied the later. Otherwise it returns 0.
+func (b *broker) findLaterConfiguration(ctx context.Context, config Config) (domain.Position, error) {
 	if config.parsedConfigFile == nil {
 		return 0, nil
 	}
@@ -58,15 +68,68 @@ func (b *broker) findRevertedConfiguration(ctx context.Context, config Config) (
 	if err != nil || !commands.IsSupersededAtStartup(declared.Catalog(), *config.parsedConfigFile) {
 		return 0, err
 	}
-	b.logger.Info("the broker goes back to its earlier configuration, unless another broker runs; finding that out can take 15 s", "file", config.Configuration)
+	return declared.Applied.Position, nil
+}
+
+// findRevertedConfiguration returns the position of the later configuration if this broker's file is to replace it, and otherwise 0.
+// That is so if no running broker may have another file, because the deployment has then been rolled back. If one may, awaits is true.
+func (b *broker) findRevertedConfiguration(ctx context.Context, config Config) (reverted domain.Position, awaits bool, err error) {
+	later, err := b.findLaterConfiguration(ctx, config)
+	if later == 0 {
+		return 0, false, err
+	}
+	b.logger.Info("the broker goes back to its earlier configuration, unless another broker has a different one; finding that out can take 15 s", "file", config.Configuration)
 	var heartbeatsLost bool
 	if err := b.pool.QueryRow(ctx, unloggedTablesLostSQL).Scan(&heartbeatsLost); err != nil {
-		return 0, fmt.Errorf("look for other brokers: %w", err)
+		return 0, false, fmt.Errorf("look for other brokers: %w", err)
 	}
-	if served, err := isServed(ctx, b.pool, heartbeatsLost); err != nil || served {
-		return 0, err
+	if served, err := isServed(ctx, b.pool, heartbeatsLost, new(config.fileDigest())); err != nil || served {
+		return 0, served, err
 	}
-	return declared.Applied.Position, nil
+	return later, false, nil
+}
+
+// awaitRollback goes back to the broker's earlier file once the brokers with other files have left. They have to stay away for the
+// life of a heartbeat, so that their restart, or a crash of the database, does not pass for a rollback.
+func (b *broker) awaitRollback(ctx context.Context, config Config) {
+	for lastSeen := time.Now(); supervise.Sleep(ctx, time.Second); {
+		if b.mayOthersHaveAnotherFile(ctx, config) {
+			lastSeen = time.Now()
+		}
+		if time.Since(lastSeen) < eventstore.BrokerLife {
+			continue
+		}
+		// A broker names its file before it applies it. So this second look finds the one that has applied the later file.
+		later, err := b.findLaterConfiguration(ctx, config)
+		if err != nil || b.mayOthersHaveAnotherFile(ctx, config) {
+			lastSeen = time.Now()
+			continue
+		}
+		if config.revertedConfiguration = later; later == 0 {
+			return
+		}
+		if err := b.applyConfigFile(ctx, config); err != nil && ctx.Err() == nil {
+			b.logger.Error("the broker cannot go back to its configuration, and serves with the later one", "error", err)
+		}
+		return
+	}
+}
+
+// mayOthersHaveAnotherFile is also true if the database does not answer.
+func (b *broker) mayOthersHaveAnotherFile(ctx context.Context, config Config) bool {
+	ctx, cancel := context.WithTimeout(ctx, eventstore.BrokerLife/3)
+	defer cancel()
+	var heartbeats []string
+	err := b.pool.QueryRow(ctx, heartbeatsSQL, config.fileDigest()).Scan(&heartbeats)
+	return err != nil || len(heartbeats) > 0
+}
+
+// applyOnce names the broker's file first, so that a broker with an earlier file sees who has the later one.
+func (b *broker) applyOnce(ctx context.Context, config Config) (api.Plan, *queries.Configuration, error) {
+	if err := b.notifier.Register(ctx, b.pool); err != nil {
+		return api.Plan{}, nil, err
+	}
+	return b.api.ApplyOnce(ctx, configuringActor(), *config.parsedConfigFile, config.revertedConfiguration)
 }
 
 // applyConfigFile applies the file of --config if it is new, or if the deployment has gone back to it. So a file has its effect
@@ -76,7 +139,7 @@ func (b *broker) applyConfigFile(ctx context.Context, config Config) error {
 		return nil
 	}
 	for {
-		plan, instead, err := b.api.ApplyOnce(ctx, configuringActor(), *config.parsedConfigFile, config.revertedConfiguration)
+		plan, instead, err := b.applyOnce(ctx, config)
 		if err == nil {
 			b.logConfigured(config.Configuration, plan, instead)
 			return b.accessGuard.Refresh(ctx)

@@ -43,7 +43,7 @@ func markCopy(ctx context.Context, config Config) error {
 	} else if err != nil || sinceStart {
 		return err
 	}
-	switch served, err := isServed(ctx, pool, false); {
+	switch served, err := isServed(ctx, pool, false, nil); {
 	case err != nil || served && marked:
 		return err
 	case served:

@@ -14,19 +14,22 @@ import (
 
 const heartbeatPollInterval = 250 * time.Millisecond
 
-// heartbeatsSQL names few columns, because it also runs before an upgrade.
+// heartbeatsSQL names few columns, because it also runs before an upgrade. Given the digest of a configuration file, it leaves out
+// the brokers that have that file, or none.
 const heartbeatsSQL = `-- server.heartbeats
-select array(select b::text from leat.brokers b where b.until > clock_timestamp())`
+select array(
+    select b::text from leat.brokers b
+    where b.until > clock_timestamp() and ($1::text is not null and to_jsonb(b) ->> 'config_file' in ($1, '')) is not true)`
 
 // isServed reports whether a broker serves the database. A killed broker leaves its heartbeat behind, and a fresh backup has those
 // of its original's brokers. So it waits until one is renewed, or all have expired. If the heartbeats may have been lost, it also
-// gives their brokers the time to reconnect.
-func isServed(ctx context.Context, pool *pgxpool.Pool, lost bool) (bool, error) {
+// gives their brokers the time to reconnect. With a file's digest, only brokers count that may have another file.
+func isServed(ctx context.Context, pool *pgxpool.Pool, lost bool, file *string) (bool, error) {
 	var initial []string
 	deadline := time.Now().Add(eventstore.BrokerLife)
 	for first := true; ; first = false {
 		var heartbeats []string
-		if err := pool.QueryRow(ctx, heartbeatsSQL).Scan(&heartbeats); err != nil {
+		if err := pool.QueryRow(ctx, heartbeatsSQL, file).Scan(&heartbeats); err != nil {
 			return false, fmt.Errorf("look for other brokers: %w", err)
 		}
 		if first {

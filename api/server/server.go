@@ -270,7 +270,7 @@ func runBroker(ctx context.Context, config Config, private *pgserver.Server) err
 	if err := runStartupStep(ctx, config, "load users and tokens", func() error { return b.prepareAccess(ctx, config) }); err != nil {
 		return err
 	}
-	if config.revertedConfiguration, err = b.findRevertedConfiguration(ctx, config); err != nil {
+	if config.revertedConfiguration, config.awaitsRollback, err = b.findRevertedConfiguration(ctx, config); err != nil {
 		return err
 	}
 	err = b.runRecorded(ctx, config)

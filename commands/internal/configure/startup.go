@@ -54,6 +54,9 @@ func withoutSingleActiveOff(c spec.Configuration) spec.Configuration {
 	return c
 }
 
+// Digest identifies the content of a file.
+func Digest(file spec.Configuration) string { return digestOf(file) }
+
 // IsLastApplied reports whether file is the configuration that was applied last. If an erasure has replaced that one's
 // digest, any file counts as it.
 func IsLastApplied(c spec.Catalog, file spec.Configuration) bool {

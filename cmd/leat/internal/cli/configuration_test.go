@@ -4,6 +4,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -61,6 +62,31 @@ func TestBrokerThatStartsAloneGoesBackToItsFile_Long(t *testing.T) {
 	again.Leat("config", "apply", file, "--client", "leat@desk")
 	again.Interrupt()
 	serve("old", "new")
+}
+
+func TestRollingRestartGoesBackToItsFile_Long(t *testing.T) {
+	t.Parallel()
+	_, database := dbtest.BorrowURL(t)
+	file := filepath.Join(t.TempDir(), "shop.yml")
+	serve := func(pattern, want string) *clitest.Process {
+		t.Helper()
+		clitest.WriteFile(t, file, `{channels: {events: {kind: exchange, type: topic}, shipping: {}},
+			links: [{source: events, target: shipping, match: {pattern: `+pattern+`}}]}`)
+		p := clitest.Serve(t, "--database-url", database, "--config", file)
+		require.Equal(t, want, clitest.InDatabase(t, database, patternsSQL))
+		return p
+	}
+	serve("old", "old").Interrupt()
+	later := serve("new", "new")
+	first := serve("old", "new")
+	later.Interrupt()
+	second := serve("old", "old")
+
+	// In this rollout, the new broker starts before the others stop.
+	serve("new", "old")
+	first.Interrupt()
+	second.Interrupt()
+	require.Eventually(t, func() bool { return clitest.InDatabase(t, database, patternsSQL) == "new" }, 2*time.Minute, 500*time.Millisecond)
 }
 
 func TestConfigurationKeepsUsersDisabled(t *testing.T) {

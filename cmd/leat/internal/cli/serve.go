@@ -46,7 +46,7 @@ func serveCommand(c *cli) *cobra.Command {
 	flags.StringVar(&config.Issuer.Scopes, "oidc-scopes", "", "scopes that browsers request besides openid, separated by commas (default: profile, email and groups, if the issuer offers them)")
 	flags.StringVar(&config.Issuer.CAFile, "oidc-ca", "", "PEM file with the CA of the issuer's certificate, trusted besides the system's")
 	flags.StringVar(&config.Issuer.TokenFile, "oidc-token-file", "", "file with a bearer token for fetching the issuer's keys, as the API server of Kubernetes requires")
-	flags.StringVar(&config.Configuration, "config", "", "file that declares channels and more, as for leat config; a new file is applied once, and an earlier one again if the broker starts alone and no person has applied the later one")
+	flags.StringVar(&config.Configuration, "config", "", "file that declares channels and more, as for leat config; a new file is applied once, and an earlier one again if no running broker has another file and no person has applied the later one")
 	flags.BoolVar(&config.RequireAuth, "require-auth", false, "require credentials from the first start, also on loopback or a Unix socket, as behind a proxy")
 	flags.StringVar(&config.TokenFile, "token-file", "", "file for the token of the first administrator; the broker makes this user if it requires credentials and there are no users. A takeover that leaves no administrator's credentials writes a new token here (default: admin.token in --data)")
 	flags.StringVar(&config.Data, "data", "data", "data directory of the embedded PostgreSQL")
