@@ -52,7 +52,8 @@ type CloseCircuitRequest struct {
 	Recover       bool `json:"recover,omitempty" doc:"default true: the key's failed and held messages return to the queue, in order and before newer messages; false abandons them, as skipped dead letters"`
 	ExceptSkipped bool `json:"exceptSkipped,omitempty" doc:"default true: the skipped dead letters stay; false recovers them too, although newer messages may have superseded them"`
 
-	RenewTTL bool `json:"renewTtl,omitempty" doc:"held messages get the queue's messageTtl, if any, instead of the TTL that they have kept, so that none expires now; needs recover"`
+	RenewTTL  bool `json:"renewTtl,omitempty" doc:"held messages get the queue's messageTtl, if any, instead of the TTL that they have kept, so that none expires now; needs recover"`
+	LetExpire bool `json:"letExpire,omitempty" doc:"close even if the key's newest message expires while an older one is delivered; without this or renewTtl, that fails with would_expire"`
 }
 
 // CloseCircuitsRequest closes a queue's circuits: a page of them, unless RoutingKeys or AllPages is set.
@@ -77,6 +78,8 @@ type CloseCircuitsResult struct {
 	NextCursor string `json:"nextCursor,omitempty" doc:"absent on the last page"`
 
 	Warning string `json:"warning,omitempty" doc:"present if the queue's deadLetterRetention will remove the remaining dead letters of a close with recover: false"`
+
+	WouldExpire int64 `json:"wouldExpire,omitempty" doc:"circuits that stay as they were, because their key would end on an older message; they need renewTtl, letExpire or recover: false"`
 
 	NextExpiryAt *time.Time `json:"nextExpiryAt,omitempty" doc:"only in a dry run: when the TTL of the next held message ends"`
 }

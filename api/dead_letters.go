@@ -66,6 +66,7 @@ type RecoverRequest struct {
 
 	CloseCircuits bool `json:"closeCircuits,omitempty" doc:"close the circuits that block selected dead letters, which returns all failed and held messages of their keys to the queue, in order. With to, the selected ones go there first, and a circuit stays open if one of them stays"`
 	RenewTTL      bool `json:"renewTtl,omitempty" doc:"with closeCircuits: held messages get the queue's messageTtl, if any, instead of the TTL that they have kept"`
+	LetExpire     bool `json:"letExpire,omitempty" doc:"with closeCircuits: close a circuit even if the newest message of its key expires while an older one is delivered"`
 	DryRun        bool `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing. The counts assume that each message finds a route and room, and may overtake"`
 }
 
@@ -96,6 +97,8 @@ type RecoverResult struct {
 	Closed    int64 `json:"closed,omitempty" doc:"with closeCircuits: circuits that were closed"`
 	ByClosing int64 `json:"byClosing,omitempty" doc:"those of recovered that these circuits have returned to the queue, whether or not they were selected"`
 	Expired   int64 `json:"expired,omitempty" doc:"messages of these circuits that have expired instead, because their TTL had ended"`
+
+	WouldExpire int64 `json:"wouldExpire,omitempty" doc:"with closeCircuits: circuits that stay open, because their key would end on an older message; they need renewTtl or letExpire"`
 
 	Preview *DeadLettersPreview `json:"preview,omitempty" doc:"only in a dry run"`
 }
@@ -141,6 +144,6 @@ type PurgeDeadLettersResult struct {
 // FailedMessage is a message that the request did not change, with the reason.
 type FailedMessage struct {
 	ID     domain.MessageID `json:"id"`
-	Code   domain.Code      `json:"code" enum:"message_not_dead,message_not_found,unroutable,busy,queue_full,dead_letter_kept"`
+	Code   domain.Code      `json:"code" enum:"message_not_dead,message_not_found,unroutable,busy,queue_full,dead_letter_kept,would_expire"`
 	Detail string           `json:"detail"`
 }

@@ -84,6 +84,7 @@ var statusByCode = map[domain.Code]CodeStatus{
 	domain.LinkConflict:        {http.StatusConflict, "The link exists with other settings"},
 	domain.LinkCycle:           {http.StatusConflict, "The link would make a cycle"},
 	domain.WouldOvertake:       {http.StatusConflict, "The message would overtake earlier dead letters of its key"},
+	domain.WouldExpire:         {http.StatusConflict, "The key would end on an older message, because its newest would expire"},
 	domain.OrderLost:           {http.StatusConflict, "The target requires an ordering that the source lacks"},
 	domain.MessageNotFound:     {http.StatusNotFound, "There is no such message"},
 	domain.DeadLetterKept:      {http.StatusConflict, "Another queue has kept the dead letter"},

@@ -21,9 +21,10 @@ type CircuitRequest struct {
 	RoutingKey string // may be empty
 	Actor      string
 
-	// These two apply only when CloseCircuit recovers the dead letters.
+	// These apply only when CloseCircuit recovers the dead letters.
 	ReplaySkipped bool // also recovers the dead letters that the key had skipped
 	RenewTTL      bool // gives held messages the queue's TTL, if any, instead of the one that they have kept
+	LetExpire     bool // closes even if the key's newest message expires, while an older one is delivered
 }
 
 // CircuitResult says what a command did with a circuit.
@@ -47,6 +48,8 @@ func (b Broker) OpenCircuit(ctx context.Context, req CircuitRequest) (CircuitRes
 // CloseCircuit closes a circuit by hand. With recoverDead, the failed and held messages of the key wait
 // in the queue again, in order and before new messages. Otherwise they become skipped dead letters. The error
 // is busy if an open transaction holds the key.
+//
+// If the key's newest message would expire while an older one is delivered, the error is would_expire, unless RenewTTL or LetExpire is set.
 //
 // In a queue with DeadLetterExpired, held messages that are past their TTL become skipped dead
 // letters instead of returning, so that they do not open the circuit again. A probe that a worker
@@ -80,13 +83,20 @@ func (b Broker) findFIFOQueue(ctx context.Context, queue string) (core.Channel, 
 	return ch, err
 }
 
+const wouldExpireText = "The circuit stays open: its newest message is past its TTL, so the key would end on an older one. " +
+	"Close it with renewTtl to deliver all, or with letExpire to accept that."
+
 const setCircuitSQL = `-- commands.setCircuit
-select c.changed, c.messages, c.remaining, c.expired, c.skipped, c.warning
-from leat_core.set_circuit($1, $2, $3, $4, nullif($5, ''), $6, $7) c`
+select c.changed, c.messages, c.remaining, c.expired, c.skipped, c.warning, c.would_expire
+from leat_core.set_circuit($1, $2, $3, $4, nullif($5, ''), $6, $7, $8) c`
 
 func (b Broker) changeCircuit(ctx context.Context, queue domain.ChannelID, req CircuitRequest, state string, recoverDead bool) (result CircuitResult, err error) {
-	err = stmt.QueryRow(ctx, b.env.Pool, setCircuitSQL, []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor, !req.ReplaySkipped, req.RenewTTL},
-		&result.Changed, &result.Messages, &result.Remaining, &result.Expired, &result.Skipped, &result.Warning)
+	var wouldExpire bool
+	err = stmt.QueryRow(ctx, b.env.Pool, setCircuitSQL, []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor, !req.ReplaySkipped, req.RenewTTL, req.LetExpire},
+		&result.Changed, &result.Messages, &result.Remaining, &result.Expired, &result.Skipped, &result.Warning, &wouldExpire)
+	if err == nil && wouldExpire {
+		return CircuitResult{}, domain.NewError(domain.WouldExpire, "%s To deliver none, set recover to false.", wouldExpireText)
+	}
 	if core.IsGone(err) {
 		b.env.Channels.Forget(req.Queue)
 	}
@@ -119,6 +129,7 @@ type CloseCircuitsRequest struct {
 	Recover       bool   // whether to recover the dead letters of their keys
 	ReplaySkipped bool   // as in CircuitRequest
 	RenewTTL      bool   // as in CircuitRequest
+	LetExpire     bool   // as in CircuitRequest
 	Cursor        string // NextCursor of the previous page
 	Limit         int    // most circuits of the page, up to 1000; default 100
 
@@ -139,6 +150,8 @@ type CloseCircuitsResult struct {
 	Remaining  int64
 	NextCursor string // "" on the last page
 	Warning    string
+
+	WouldExpire int64 // circuits that stay as they were, because their key would end on an older message
 
 	NextExpiryAt *time.Time // only in a dry run: when the TTL of the next held message ends
 }
@@ -194,6 +207,8 @@ func (b Broker) CloseCircuits(ctx context.Context, req CloseCircuitsRequest) (re
 		switch {
 		case errors.Is(err, &domain.Error{Code: domain.Busy}):
 			result.Busy++
+		case errors.Is(err, &domain.Error{Code: domain.WouldExpire}):
+			result.WouldExpire++
 		case err != nil:
 			return result, err
 		case closed.Changed:
@@ -237,17 +252,23 @@ func (b Broker) keysToClose(ctx context.Context, queue domain.ChannelID, req *Cl
 }
 
 const countBehindSQL = `-- commands.countBehind
-select d.* from leat_core.count_dead($1, null, keys => coalesce($2::text[], '{}')) d where d.open`
+select d.* from leat_core.count_dead($1, null, keys => coalesce($2::text[], '{}'), except_skipped => $3) d where d.open`
 
 // previewClose adds to result what closing the circuits of some keys would do.
 func (b Broker) previewClose(ctx context.Context, queue domain.ChannelID, req *CloseCircuitsRequest, keys []string, result *CloseCircuitsResult) error {
-	counts, err := b.readDeadCounts(ctx, countBehindSQL, queue, keys)
+	counts, err := b.readDeadCounts(ctx, countBehindSQL, queue, keys, !req.ReplaySkipped)
 	for i, c := range counts {
-		if i == 0 || c.RoutingKey != counts[i-1].RoutingKey {
+		refused := c.EndsOnOlder && req.Recover && !req.RenewTTL && !req.LetExpire
+		switch {
+		case i > 0 && c.RoutingKey == counts[i-1].RoutingKey:
+		case refused:
+			result.WouldExpire++
+		default:
 			result.Closed++
 		}
 		result.NextExpiryAt = earlier(result.NextExpiryAt, c.NextExpiryAt)
 		switch {
+		case refused:
 		case !req.Recover || !c.isBlocked() && !req.ReplaySkipped:
 			result.Remaining += c.Size
 		case c.Expires && !req.RenewTTL:
@@ -286,6 +307,6 @@ func (r CloseCircuitsRequest) firstCircuit() (CircuitRequest, error) {
 	for i, key := range r.RoutingKeys {
 		f.Key(i, "routingKeys", key)
 	}
-	first := CircuitRequest{Queue: r.Queue, RoutingKey: string(key), Actor: r.Actor, ReplaySkipped: r.ReplaySkipped, RenewTTL: r.RenewTTL}
+	first := CircuitRequest{Queue: r.Queue, RoutingKey: string(key), Actor: r.Actor, ReplaySkipped: r.ReplaySkipped, RenewTTL: r.RenewTTL, LetExpire: r.LetExpire}
 	return first, cmp.Or(f.Err(), first.check(r.Recover))
 }

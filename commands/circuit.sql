@@ -5,9 +5,12 @@
 -- the queue unless recover is false: leat_core.end_circuit explains messages, expired and skipped. The column remaining counts the
 -- dead letters left after closing, which newer messages will overtake, and warning is '' unless the call has closed the circuit
 -- without them, and retention will remove them. Closing waits at most 2 seconds for uncommitted publishes.
+--
+-- A close that would end the key on an older message needs renew_ttl or let_expire. Otherwise the circuit stays as it is, and
+-- would_expire is true. Callers that close a single circuit pass that to leat_core.refuse_expiry.
 create function leat_core.set_circuit(queue text, routing_key text, state text, recover boolean, actor text,
-    except_skipped boolean default true, renew_ttl boolean default false,
-    out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint, out warning text)
+    except_skipped boolean default true, renew_ttl boolean default false, let_expire boolean default false,
+    out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint, out warning text, out would_expire boolean)
 language plpgsql
 set search_path = ''
 set lock_timeout = '2s'
@@ -35,8 +38,11 @@ begin
     expired := 0;
     skipped := 0;
     warning := '';
+    would_expire := state = 'closed' and (renew_ttl or let_expire) is not true and leat_core.ends_on_older(circuit, kinds, now_);
     if state = 'closed' then
-        if circuit.state is not null then
+        if would_expire then
+            changed := false;
+        elsif circuit.state is not null then
             select e.messages, e.expired, e.skipped into messages, expired, skipped
             from leat_core.end_circuit(circuit, now_, actor, kinds, 'hand', renew_ttl) e;
             perform leat_core.wake(array[channel.id]);
@@ -51,6 +57,18 @@ begin
         messages := leat_core.trip_circuit(channel, now_, actor, set_circuit.routing_key, null, 'by hand', '{}');
     end if;
     perform leat_core.free_lanes(now_, array[channel.id], array[set_circuit.routing_key]);
+end
+$$;
+
+-- Raises the error for a close that leat_core.set_circuit has refused.
+create function leat_core.refuse_expiry(would_expire boolean) returns void
+language plpgsql as $$
+begin
+    if would_expire then
+        raise exception 'The circuit stays open: its newest message is past its TTL, so the key would end on an older one. '
+            'Close it with renew_ttl to deliver all, or with let_expire to accept that (both in leat.recover_circuit), or with recover => false to deliver none.'
+            using errcode = 'LE026';
+    end if;
 end
 $$;
 
@@ -90,6 +108,7 @@ language plpgsql security definer set search_path = '' as $$
 declare
     closed record := leat_core.set_circuit(queue, routing_key, 'closed', recover, leat_core.sql_actor(actor));
 begin
+    perform leat_core.refuse_expiry(closed.would_expire);
     if closed.warning <> '' then
         raise notice '%', closed.warning;
     end if;
@@ -105,17 +124,22 @@ $$;
 comment on function leat.close_circuit is 'Closes the circuit of a routing key, and recovers its failed and held dead letters, unless recover is false.';
 
 create function leat.recover_circuit(queue text, routing_key text, except_skipped boolean default true, renew_ttl boolean default false,
-    actor text default null, out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint)
-language sql security definer set search_path = '' as $$
-    select c.changed, c.messages, c.remaining, c.expired, c.skipped
-    from leat_core.set_circuit(queue, routing_key, 'closed', true, leat_core.sql_actor(actor), except_skipped, renew_ttl) c
+    actor text default null, let_expire boolean default false,
+    out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint)
+language plpgsql security definer set search_path = '' as $$
+declare
+    closed record := leat_core.set_circuit(queue, routing_key, 'closed', true, leat_core.sql_actor(actor), except_skipped, renew_ttl, let_expire);
+begin
+    perform leat_core.refuse_expiry(closed.would_expire);
+    select closed.changed, closed.messages, closed.remaining, closed.expired, closed.skipped into changed, messages, remaining, expired, skipped;
+end
 $$;
 comment on function leat.recover_circuit is 'Closes the circuit of a routing key, recovers its failed and held dead letters, and also counts those that have expired. With except_skipped => false, it recovers the skipped ones too.';
 
 -- Closes a page of a queue's circuits, in the order of their keys. For the next page, pass the last key as after.
 create function leat.close_circuits(queue text, recover boolean default true, except_skipped boolean default true, renew_ttl boolean default false,
-    after text default null, max integer default 100, actor text default null)
-returns table (routing_key text, changed boolean, messages bigint, remaining bigint, expired bigint, skipped bigint)
+    after text default null, max integer default 100, actor text default null, let_expire boolean default false)
+returns table (routing_key text, changed boolean, messages bigint, remaining bigint, expired bigint, skipped bigint, would_expire boolean)
 language plpgsql security definer set search_path = '' set lock_timeout = '2s' as $$
 declare
     channel leat.channels := leat_core.hold_queue((leat_core.live_channel(queue, kind => 'queue')).id);
@@ -133,8 +157,8 @@ begin
     -- The lock order puts all append locks before the first lane.
     perform leat_core.take_append_locks(array(select distinct leat_core.append_lock(channel.id, k) from unnest(keys) k order by 1), true);
     foreach routing_key in array keys loop
-        closed := leat_core.set_circuit(queue, routing_key, 'closed', recover, leat_core.sql_actor(actor), except_skipped, renew_ttl);
-        return query select routing_key, closed.changed, closed.messages, closed.remaining, closed.expired, closed.skipped;
+        closed := leat_core.set_circuit(queue, routing_key, 'closed', recover, leat_core.sql_actor(actor), except_skipped, renew_ttl, let_expire);
+        return query select routing_key, closed.changed, closed.messages, closed.remaining, closed.expired, closed.skipped, closed.would_expire;
         warning := coalesce(warning, nullif(closed.warning, ''));
     end loop;
     if warning is not null then
@@ -142,4 +166,4 @@ begin
     end if;
 end
 $$;
-comment on function leat.close_circuits is 'Closes up to max circuits of a queue as leat.close_circuit does, and returns a row for each.';
+comment on function leat.close_circuits is 'Closes up to max circuits of a queue as leat.close_circuit does, and returns a row for each. One with would_expire stays open.';

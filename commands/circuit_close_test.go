@@ -62,7 +62,13 @@ func TestCircuitsInSQLKeepTheirColumns(t *testing.T) {
 	b.publishTexts("f", "k", "create", "pay")
 	b.reject(b.take("f", "k"))
 	b.publishExpired("late")
-	require.Equal(t, []string{"(t,2,1,1,0)"}, texts(t, b.pool, `select leat.recover_circuit('f', 'k')::text`))
+	for _, refused := range []string{`select leat.close_circuit('f', 'k')`, `select leat.recover_circuit('f', 'k')`} {
+		_, err := b.pool.Exec(ctx, refused)
+		require.ErrorContains(t, err, "LE026")
+	}
+	exec(t, b.pool, `select leat.open_circuit('f', 'other')`)
+	require.Equal(t, []string{"(k,f,0,4,0,0,t)", "(other,t,0,0,0,0,f)"}, texts(t, b.pool, `select c::text from leat.close_circuits('f') c`))
+	require.Equal(t, []string{"(t,2,1,1,0)"}, texts(t, b.pool, `select leat.recover_circuit('f', 'k', let_expire => true)::text`))
 }
 
 // In SQL too, only a caller who asks for it abandons messages, or replays the skipped ones.

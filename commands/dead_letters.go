@@ -55,13 +55,15 @@ type DeadLettersResult struct {
 	ByClosing int64 // those of Done that these circuits have returned to the queue, whether or not they were selected
 	Expired   int64 // held messages that have expired instead
 
+	WouldExpire int64 // circuits that stay open, because their key would end on an older message
+
 	Preview *DeadLettersPreview // set by a dry run
 }
 
 // FailedMessage is a selected message that the command could not process.
 type FailedMessage struct {
 	ID      domain.MessageID
-	Code    domain.Code // MessageNotDead, MessageNotFound, Unroutable, QueueFull, DeadLetterKept or Busy
+	Code    domain.Code // MessageNotDead, MessageNotFound, Unroutable, QueueFull, DeadLetterKept, WouldExpire or Busy
 	Message string
 }
 
@@ -95,6 +97,7 @@ type deadLetterCommand struct {
 	overtake      bool                      // messages that are recovered by ID may pass earlier dead letters
 	closeCircuits bool                      // as in RecoverRequest
 	renewTTL      bool                      // as in RecoverRequest
+	letExpire     bool                      // as in RecoverRequest
 	pageSize      int                       // messages in one transaction
 	afterCommit   func(...domain.ChannelID) // called with the queue after each commit that changed something; may be nil
 }

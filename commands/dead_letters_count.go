@@ -31,6 +31,7 @@ type deadCount struct {
 	Size, Chosen int64
 	IDs          []domain.MessageID
 	NextExpiryAt *time.Time
+	EndsOnOlder  bool // closing the key's circuit needs RenewTTL or LetExpire
 }
 
 // isBlocked reports whether closing their circuit recovers these dead letters by default.
@@ -80,12 +81,19 @@ func (w *deadLetterJob) preview(ctx context.Context, req DeadLetters, start time
 	keys := keysBlocking(counts)
 	r, p := &w.result, &DeadLettersPreview{Circuits: int64(len(keys)), CountedAt: start}
 	r.Preview = p
+	refused := map[string]bool{}
 	if w.closeCircuits {
-		r.Closed = p.Circuits
+		for _, c := range counts {
+			if keys[c.RoutingKey] && c.EndsOnOlder && !w.renewTTL && !w.letExpire {
+				refused[c.RoutingKey] = true
+			}
+		}
+		r.WouldExpire = int64(len(refused))
+		r.Closed = p.Circuits - r.WouldExpire
 	}
 	for _, c := range counts {
 		p.Selected += c.Chosen
-		closes := w.closeCircuits && keys[c.RoutingKey]
+		closes := w.closeCircuits && keys[c.RoutingKey] && !refused[c.RoutingKey]
 		if keys[c.RoutingKey] {
 			p.NextExpiryAt = earlier(p.NextExpiryAt, c.NextExpiryAt)
 		}
@@ -101,6 +109,7 @@ func (w *deadLetterJob) preview(ctx context.Context, req DeadLetters, start time
 				r.Done += c.Size
 				r.ByClosing += c.Size
 			}
+		case refused[c.RoutingKey] && c.isBlocked() && req.IDs != nil && !w.passesCircuits(): // these would fail
 		case c.Open && !cmp.Or(closes, req.IDs != nil, w.eventKind == eventstore.MessagePurged, w.passesCircuits()):
 			r.CircuitOpen += c.Chosen
 			r.Remaining += c.Chosen

@@ -2,15 +2,18 @@
 
 -- Counts the dead letters of a queue, and those of them that a filter chooses, or message_ids if given. A standard queue has one
 -- row. A FIFO queue has rows for the given keys, or else for those with a chosen dead letter: one for each kind (see
--- leat_core.dead_kind) and each value of expires, or one with the kind '' if the key has none. A target is only checked.
+-- leat_core.dead_kind) and each value of expires, or one with the kind '' if the key has none.
 --
 --   open         the circuit of the key is not closed
 --   expires      closing the circuit would let them expire, unless it renews their TTL
 --   ids          those of message_ids
 --   next_expiry  when the TTL of the next held one ends
+--
+-- ends_on_older is that of the key, for a close with except_skipped, after the chosen ones have left for the target.
 create function leat_core.count_dead(queue integer, filter leat.dead_filter, message_ids bigint[] default null, keys text[] default null,
-    target text default null)
-returns table (routing_key text, open boolean, kind text, expires boolean, size bigint, chosen bigint, ids bigint[], next_expiry timestamptz)
+    target text default null, except_skipped boolean default true)
+returns table (routing_key text, open boolean, kind text, expires boolean, size bigint, chosen bigint, ids bigint[], next_expiry timestamptz,
+    ends_on_older boolean)
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
 #variable_conflict use_column
 declare
@@ -26,7 +29,7 @@ begin
     if channel.mode <> 'fifo' then
         return query
         select '', false, '', false, coalesce(sum(cardinality(r.ids)), 0), coalesce(sum(leat_core.count_chosen(r, filter)), 0)::bigint, null::bigint[],
-            null::timestamptz
+            null::timestamptz, false
         from leat.queue_runs r
         where r.channel_id = queue and r.state = $DEAD;
         return;
@@ -35,9 +38,11 @@ begin
     end if;
     return query
     select k.key, coalesce(c.state <> 'closed', false), coalesce(d.kind, ''), coalesce(d.expires, false), coalesce(d.size, 0), coalesce(d.chosen, 0),
-        array(select distinct i from unnest(message_ids) i where d.ids @> i), d.next_expiry
+        array(select distinct i from unnest(message_ids) i where d.ids @> i), d.next_expiry, e.ends_on_older
     from unnest(keys) k (key)
     cross join lateral leat_core.peek_circuit(queue, k.key) c
+    cross join lateral leat_core.ends_on_older(c, leat_core.recovered_kinds(true, except_skipped, false), now_,
+        case when target is not null then filter end) e (ends_on_older)
     left join lateral (
         select r.kind, r.expires, sum(cardinality(r.ids)) as size, sum(r.chosen)::bigint as chosen,
             range_agg(leat_core.id_set(r.ids)) filter (where message_ids is not null and r.chosen > 0) as ids,

@@ -69,31 +69,37 @@ func (w *deadLetterJob) recoverIDsAndClose(ctx context.Context, ids []domain.Mes
 			return err
 		}
 	}
-	closed, err := w.closeKeys(ctx, keysBlocking(counts))
+	left, err := w.closeKeys(ctx, keysBlocking(counts))
 	if err != nil {
 		return err
 	}
 	for _, id := range slices.Sorted(maps.Keys(blocked)) {
-		if !closed[blocked[id]] {
+		if why, stays := left[blocked[id]]; why == domain.WouldExpire {
+			w.recordFailure(int64(id), why, wouldExpireText)
+		} else if stays {
 			w.recordFailure(int64(id), domain.Busy, "Another transaction holds the message's key, or has just closed its circuit.")
 		}
 	}
 	return nil
 }
 
-// closeKeys closes circuits as CloseCircuit does by default, and returns their keys. It leaves those that are busy.
-func (w *deadLetterJob) closeKeys(ctx context.Context, keys map[string]bool) (closed map[string]bool, err error) {
-	closed = map[string]bool{}
+// closeKeys closes circuits as CloseCircuit does by default. It returns the keys that it has not closed, each with its reason.
+func (w *deadLetterJob) closeKeys(ctx context.Context, keys map[string]bool) (left map[string]domain.Code, err error) {
+	left = map[string]domain.Code{}
 	for _, key := range slices.Sorted(maps.Keys(keys)) {
 		if err := w.broker.checkRunning(ctx); err != nil {
 			return nil, err
 		}
-		r, err := w.broker.changeCircuit(ctx, w.ch.ID, CircuitRequest{Queue: w.ch.Name, RoutingKey: key, Actor: w.actor, RenewTTL: w.renewTTL}, "closed", true)
-		if err != nil && !errors.Is(err, &domain.Error{Code: domain.Busy}) {
+		req := CircuitRequest{Queue: w.ch.Name, RoutingKey: key, Actor: w.actor, RenewTTL: w.renewTTL, LetExpire: w.letExpire}
+		switch r, err := w.broker.changeCircuit(ctx, w.ch.ID, req, "closed", true); {
+		case errors.Is(err, &domain.Error{Code: domain.WouldExpire}):
+			left[key] = domain.WouldExpire
+			w.result.WouldExpire++
+		case errors.Is(err, &domain.Error{Code: domain.Busy}), err == nil && !r.Changed:
+			left[key] = domain.Busy
+		case err != nil:
 			return nil, err
-		}
-		if err == nil && r.Changed {
-			closed[key] = true
+		default:
 			w.result.Closed++
 			w.result.Done += r.Messages
 			w.result.ByClosing += r.Messages
@@ -101,5 +107,5 @@ func (w *deadLetterJob) closeKeys(ctx context.Context, keys map[string]bool) (cl
 		}
 		w.reportProgress(0)
 	}
-	return closed, nil
+	return left, nil
 }

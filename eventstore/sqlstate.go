@@ -49,6 +49,7 @@ var codeBySQLState = map[string]domain.Code{
 	"LE023": domain.OrderLost,
 	"LE024": domain.ChannelInUse,
 	"LE025": domain.WouldOvertake,
+	"LE026": domain.WouldExpire,
 	"LE030": domain.EpochChanged,
 	"LE031": domain.OffsetGone,
 	"LE032": domain.OffsetAhead,

@@ -434,8 +434,8 @@ func (h *history) closeCircuit() {
 	recovers := h.IntN(3) > 0
 	exceptSkipped := recovers && h.IntN(2) == 0
 	renews := recovers && h.IntN(4) == 0
-	one := fmt.Sprintf(`select '%s' as routing_key, * from leat_core.set_circuit('q', '%[1]s', 'closed', $1, leat_core.sql_actor(null), $2, $3)`, h.key())
-	sql := oneOf(h, one, one, one, `select * from leat.close_circuits('q', $1, $2, $3)`)
+	one := fmt.Sprintf(`select '%s' as routing_key, * from leat_core.set_circuit('q', '%[1]s', 'closed', $1, leat_core.sql_actor(null), $2, $3, true)`, h.key())
+	sql := oneOf(h, one, one, one, `select * from leat.close_circuits('q', $1, $2, $3, let_expire => true)`)
 	for _, result := range rowsOf[invariants.Closed](h, `select to_jsonb(c) from (`+sql+`) c`, recovers, exceptSkipped, renews) {
 		h.read()
 		h.checker.Reported("q", result, exceptSkipped)

@@ -333,7 +333,11 @@ func (m *model) circuit(t *rapid.T, what string) {
 		return
 	}
 	recovers := what == "close and recover"
-	m.exec(t, `select leat.close_circuit('f', $1, $2)`, key, recovers)
+	if recovers {
+		m.exec(t, `select leat.recover_circuit('f', $1, let_expire => true)`, key)
+	} else {
+		m.exec(t, `select leat.close_circuit('f', $1, recover => false)`, key)
+	}
 	for _, message := range m.messages {
 		if message.queue == "f" && message.key == key && m.open[key] {
 			message.admitted = 0

@@ -131,6 +131,7 @@ func (s *server) closeCircuit(c *call) error {
 	}
 	request.ReplaySkipped = !wire.ExceptSkipped
 	request.RenewTTL = wire.RenewTTL
+	request.LetExpire = wire.LetExpire
 	result, err := s.Commands.CloseCircuit(c.ctx(), request, wire.Recover)
 	if err != nil {
 		return err
@@ -162,7 +163,7 @@ func (s *server) closeCircuits(c *call) error {
 	return runWithProgress(c, toWire, func(progress func(commands.CloseCircuitsResult)) (commands.CloseCircuitsResult, error) {
 		return s.Commands.CloseCircuits(c.ctx(), commands.CloseCircuitsRequest{
 			Queue: c.nameParam(), Actor: c.actor, Recover: wire.Recover, ReplaySkipped: !wire.ExceptSkipped, RenewTTL: wire.RenewTTL,
-			Cursor: wire.Cursor, Limit: wire.Limit, RoutingKeys: *cmp.Or(wire.RoutingKeys, new([]string)),
+			LetExpire: wire.LetExpire, Cursor: wire.Cursor, Limit: wire.Limit, RoutingKeys: *cmp.Or(wire.RoutingKeys, new([]string)),
 			AllPages: wire.AllPages, DryRun: wire.DryRun, Progress: progress,
 		})
 	})

@@ -202,6 +202,7 @@ func (s *server) recoverDeadLetters(c *call) error {
 	chosen.DryRun, c.op.readOnly = wire.DryRun, wire.DryRun
 	req := commands.RecoverRequest{
 		DeadLetters: chosen, TTL: time.Duration(wire.TTL), Overtake: wire.Overtake, CloseCircuits: wire.CloseCircuits, RenewTTL: wire.RenewTTL,
+		LetExpire: wire.LetExpire,
 	}
 	if wire.To != nil {
 		if *wire.To == "" {
@@ -382,7 +383,7 @@ func recoverResultOf(r commands.DeadLettersResult, errorQueues []string) api.Rec
 	return api.RecoverResult{
 		Recovered: r.Done, CircuitOpen: r.CircuitOpen, Remaining: r.Remaining, Failed: failedMessages(r.Failed), Position: r.Position,
 		Warning: r.Warning, ErrorQueues: errorQueues, QueueFull: r.QueueFull, Kept: r.Kept,
-		Closed: r.Closed, ByClosing: r.ByClosing, Expired: r.Expired, Preview: deadLettersPreviewOf(r.Preview),
+		Closed: r.Closed, ByClosing: r.ByClosing, Expired: r.Expired, WouldExpire: r.WouldExpire, Preview: deadLettersPreviewOf(r.Preview),
 	}
 }
 

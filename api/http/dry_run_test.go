@@ -196,3 +196,45 @@ func TestPlanReset(t *testing.T) {
 	}
 	require.Equal(t, events, s.events())
 }
+
+// A close that would deliver a failed message, and let the newer ones expire, needs a choice on each route.
+func TestCloseThatEndsOnAnOlderMessage(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("f", `{"mode":"fifo"}`)
+	s.declare("repair", `{}`)
+	block := func(key string) domain.MessageID {
+		failed := s.block(key, 0)[0]
+		s.publish("f", `{"payload":1,"ttl":"1ms","routingKey":"`+key+`"}`)
+		s.sql(`select pg_sleep(0.002)::text`)
+		return failed
+	}
+	ann := block("ann")
+	block("bob")
+	block("cy")
+	block("dan")
+	s.block("sound", 0)
+	const closeAll, recovery = "/v1/queues/f/circuits/close-all", "/v1/queues/f/dead-letters/recover"
+	require.Equal(t, domain.WouldExpire, s.must(409, "POST", "/v1/queues/f/circuits/ann/close", "").problem().Code)
+
+	want := api.CloseCircuitsResult{Closed: 1, Messages: 1, WouldExpire: 4}
+	require.Equal(t, want, preview[api.CloseCircuitsResult](s, closeAll, `"allPages":true`))
+	require.Equal(t, want, read[api.CloseCircuitsResult](s.must(200, "POST", closeAll, `{"allPages":true}`)))
+
+	for _, step := range []struct {
+		fields string
+		want   []int64
+	}{
+		{`"all":true`, []int64{0, 0, 0, 4, 8}},
+		{fmt.Sprintf(`"ids":[%d]`, ann), []int64{0, 0, 0, 1, 0}},
+		{`"filter":{"routingKey":"ann"},"letExpire":true`, []int64{1, 1, 1, 0, 0}},
+		{`"filter":{"routingKey":"bob"},"renewTtl":true`, []int64{2, 1, 0, 0, 0}},
+		{`"filter":{"routingKey":"cy","reason":"rejected"},"to":"repair"`, []int64{1, 1, 1, 0, 0}}, // no older message is left
+	} {
+		fields := step.fields + `,"closeCircuits":true`
+		for _, r := range []api.RecoverResult{preview[api.RecoverResult](s, recovery, fields), read[api.RecoverResult](s.must(200, "POST", recovery, "{"+fields+"}"))} {
+			require.Equal(t, step.want, []int64{r.Recovered, r.Closed, r.Expired, r.WouldExpire, r.CircuitOpen}, fields)
+		}
+	}
+	require.EqualValues(t, 1, read[api.CircuitResult](s.must(200, "POST", "/v1/queues/f/circuits/dan/close", `{"letExpire":true}`)).Expired)
+}

@@ -33,6 +33,7 @@ const (
 	MessageNotFound     Code = "message_not_found"    //
 	DeadLetterKept      Code = "dead_letter_kept"     // the message was forwarded by a queue that has kept its dead letter
 	WouldOvertake       Code = "would_overtake"       // the recovered message would pass earlier dead letters that its circuit may still deliver
+	WouldExpire         Code = "would_expire"         // closing the circuit would let the newest message of its key expire, and deliver an older one
 	MessageNotDead      Code = "message_not_dead"     // the message is not a dead letter, or is no longer one
 	MessageNotWaiting   Code = "message_not_waiting"  // the message is in flight, dead, or gone from its queue
 	Unroutable          Code = "unroutable"           // no link takes the message
@@ -89,7 +90,7 @@ var codes = []Code{
 	InvalidRequest, UnknownField, InvalidField, BatchEmpty, BatchTooLarge,
 	PayloadTooLarge, HeadersTooLarge, KeyTooLong, ReceiptMalformed,
 	ChannelNotFound, ChannelConflict, ChannelNotEmpty, ChannelInUse, QueueInUse, ConsumerDisconnected,
-	LinkNotFound, LinkConflict, LinkCycle, OrderLost, MessageNotFound, MessageNotDead, DeadLetterKept, WouldOvertake, MessageNotWaiting, Unroutable,
+	LinkNotFound, LinkConflict, LinkCycle, OrderLost, MessageNotFound, MessageNotDead, DeadLetterKept, WouldOvertake, WouldExpire, MessageNotWaiting, Unroutable,
 	DedupConflict, ProducerRefused, QueueFull, RateExceeded, EpochChanged, WrongLog, OffsetGone, OffsetAhead, StreamIsClosed, SequenceConflict, EventsGone, ArchiveDamaged, PositionAhead, PointNotFound, PointConflict, PointTaken, PointMoved, CommitBehind,
 	ProjectionNotFound, RelayNotFound, RelayConflict, MirrorNotFound, ScheduleNotFound,
 	RepublishNotFound, RepublishTaken, VersionConflict,

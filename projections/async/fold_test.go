@@ -72,7 +72,7 @@ func rare(t testing.TB, pool *pgxpool.Pool, r *rand.Rand, queue, key string) {
 	case 3:
 		do(t, pool, `select leat.recover_all($1)`, queue)
 	case 4:
-		do(t, pool, `select leat.close_circuit('f', $1, recover => true)`, key)
+		do(t, pool, `select leat.recover_circuit('f', $1, let_expire => true)`, key)
 	case 5:
 		do(t, pool, `select leat.recover_all($1, target => 's')`, "f")
 	case 6:

@@ -67,6 +67,38 @@ language sql stable as $$
     select cause ->> 'reason' = 'circuit_open' and leat_core.has_expired(cause, now_)
 $$;
 
+-- Reports whether a close by hand would let the newest message of a key expire, and deliver an older one. kinds are the dead
+-- letters that it recovers, and leaving selects those that a redrive takes away first.
+create function leat_core.ends_on_older(circuit leat.circuits, kinds text[], now_ timestamptz, leaving leat.dead_filter default null) returns boolean
+language plpgsql stable as $$ -- runs under its callers' settings
+begin
+    if circuit.state is null or circuit.state = 'closed' or kinds = '{}' then
+        return false;
+    end if;
+    return (
+        select coalesce(max(m.place) filter (where m.expires) > max(m.place) filter (where not m.expires), false)
+        from (
+            select leat_core.place_of(r.ids[cardinality(r.ids)], circuit.places) as place, bool_or(r.expires is true) as expires
+            from (
+                select r.ids, leat_core.expires_on_close(r.cause, now_) as expires
+                from leat.queue_runs r
+                where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = $DEAD and r.fifo
+                  and leat_core.dead_kind(r, circuit) = any (kinds)
+                  and (leaving is not distinct from null or leat_core.count_chosen(r, leaving) < cardinality(r.ids))
+                union all -- held messages that were published during a rebuild
+                select u.ids, leat_core.expires_on_close(u.cause, now_)
+                from leat.unplaced u
+                where u.channel_id = circuit.channel_id and u.routing_key = circuit.routing_key and u.state = $DEAD
+                union all -- late arrivals, and a probe that waits
+                select r.ids, r.expires_at <= now_ from leat_core.lane_runs(circuit.channel_id, circuit.routing_key, 0) r
+                union all -- a probe in flight
+                select array[a.id], false from unnest(circuit.admitted) a (id)
+            ) r
+            group by 1
+        ) m);
+end
+$$;
+
 -- Locks all dead letters of a FIFO key, and returns their runs. Without wait, it returns null if another transaction holds some.
 create function leat_core.lock_dead_of_key(queue integer, key text, wait boolean) returns tid[]
 language plpgsql as $$ -- runs under its callers' settings

@@ -142,8 +142,9 @@ for (const renew of [false, true]) {
     await expect(page.getByText('held, end of TTL')).toBeVisible()
     const dialog = page.getByRole('dialog')
     await page.getByRole('button', { name: 'Close all' }).click()
+    await expect(dialog).toContainText('1 circuit stays open, because the newest message is past its TTL')
+    await dialog.getByLabel(renew ? 'Renew the TTLs' : 'Let them expire').check()
     await expect(dialog).toContainText('1 skipped dead letter stays')
-    await dialog.getByLabel('Renew the TTLs').setChecked(renew)
     await dialog.getByRole('button', { name: 'Close all' }).click()
     await expect(dialog).toContainText(
       `2 circuits closed, ${renew ? '3 dead letters recovered.' : '2 dead letters recovered. 1 message expired instead.'} 1 dead letter stays`,

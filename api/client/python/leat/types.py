@@ -417,6 +417,8 @@ class CircuitResult(TypedDict):
 class CloseCircuitRequest(TypedDict):
     exceptSkipped: NotRequired[bool]
     """default true: the skipped dead letters stay; false recovers them too, although newer messages may have superseded them"""
+    letExpire: NotRequired[bool]
+    """close even if the key's newest message expires while an older one is delivered; without this or renewTtl, that fails with would_expire"""
     recover: NotRequired[bool]
     """default true: the key's failed and held messages return to the queue, in order and before newer messages; false abandons them, as skipped dead letters"""
     renewTtl: NotRequired[bool]
@@ -432,6 +434,8 @@ class CloseCircuitsRequest(TypedDict):
     """whether to count the circuits and their messages only, and change nothing"""
     exceptSkipped: NotRequired[bool]
     """default true: the skipped dead letters stay; false recovers them too, although newer messages may have superseded them"""
+    letExpire: NotRequired[bool]
+    """close even if the key's newest message expires while an older one is delivered; without this or renewTtl, that fails with would_expire"""
     limit: NotRequired[int]
     """most circuits of a page; default 100"""
     recover: NotRequired[bool]
@@ -461,6 +465,8 @@ class CloseCircuitsResult(TypedDict):
     """those of messages that had been skipped"""
     warning: NotRequired[str]
     """present if the queue's deadLetterRetention will remove the remaining dead letters of a close with recover: false"""
+    wouldExpire: NotRequired[int]
+    """circuits that stay as they were, because their key would end on an older message; they need renewTtl, letExpire or recover: false"""
 
 
 class CommitFrame(TypedDict):
@@ -959,7 +965,7 @@ class ExtendRequest(TypedDict):
 
 
 class FailedMessage(TypedDict):
-    code: Literal["message_not_dead", "message_not_found", "unroutable", "busy", "queue_full", "dead_letter_kept"]
+    code: Literal["message_not_dead", "message_not_found", "unroutable", "busy", "queue_full", "dead_letter_kept", "would_expire"]
     detail: str
     id: int
 
@@ -2530,6 +2536,8 @@ class RecoverRequest(TypedDict):
     """recovers the dead letters that match, except those of keys whose circuit is not closed"""
     ids: NotRequired[list[int]]
     """dead letters to recover, even if the circuit of their key is not closed"""
+    letExpire: NotRequired[bool]
+    """with closeCircuits: close a circuit even if the newest message of its key expires while an older one is delivered"""
     overtake: NotRequired[bool]
     """with ids: let a message pass earlier dead letters of its FIFO key, which its circuit may deliver after it; otherwise that fails with would_overtake"""
     renewTtl: NotRequired[bool]
@@ -2566,6 +2574,8 @@ class RecoverResult(TypedDict):
     """with filter or all: selected dead letters that stay, including circuitOpen, queueFull and kept"""
     warning: NotRequired[str]
     """with overtake: present if a recovered message overtakes earlier dead letters of its key, which its circuit may still deliver"""
+    wouldExpire: NotRequired[int]
+    """with closeCircuits: circuits that stay open, because their key would end on an older message; they need renewTtl or letExpire"""
 
 
 class Relay(TypedDict):

@@ -10,22 +10,32 @@ import { Ago } from '../ui/value'
 type Circuit = Schemas['KeyCircuit']
 type Closed = Schemas['CloseCircuitsResult']
 
+type Choices = Record<'renew' | 'letExpire', ReturnType<Form<object>['box']>>
+
+/** Counts the circuits that the broker refuses to close without a choice about their expired messages. */
+export function staysOpen(circuits: number) {
+  return `${many(circuits, 'circuit stays', 'circuits stay')} open, because the newest message is past its TTL, so that the key would end on an older one.`
+}
+
 /** Says which held messages would expire on their return, and offers to keep them. */
 export function Expiries({
   expired = 0,
   next,
+  wouldExpire = 0,
   renew,
-}: {
+  letExpire,
+}: Choices & {
   expired?: number
   next?: string
-  renew: ReturnType<Form<object>['box']>
+  wouldExpire?: number
 }) {
-  if (expired === 0 && !next && !renew.checked) {
+  if (expired + wouldExpire === 0 && !next && !renew.checked) {
     return null
   }
   return (
-    <Note kind={expired > 0 ? 'warn' : 'plain'}>
+    <Note kind={expired + wouldExpire > 0 ? 'warn' : 'plain'}>
       <p>
+        {wouldExpire > 0 && `${staysOpen(wouldExpire)} `}
         {expired > 0 && `The TTL of ${many(expired, 'held message')} has ended. `}
         {next && (
           <>
@@ -37,6 +47,11 @@ export function Expiries({
       <label>
         <input type="checkbox" {...renew} /> Renew the TTLs, so that none expires now
       </label>
+      {!renew.checked && (wouldExpire > 0 || letExpire.checked) && (
+        <label>
+          <input type="checkbox" {...letExpire} /> Let them expire, and deliver the older messages
+        </label>
+      )}
     </Note>
   )
 }
@@ -53,15 +68,16 @@ interface Fields {
   queue: string
   recover: boolean
   renewTtl: boolean
+  letExpire: boolean
 }
 
 const route = '/v1/queues/{name}/circuits/close-all'
 
-function requestOf({ circuits, allOf }: CloseProps, { queue, recover, renewTtl }: Fields) {
+function requestOf({ circuits, allOf }: CloseProps, { queue, recover, renewTtl, letExpire }: Fields) {
   const routingKeys = circuits.filter(({ channel }) => channel === queue).map(({ routingKey }) => routingKey)
   return {
     path: { name: queue },
-    body: { ...(allOf ? { allPages: true } : { routingKeys }), recover, renewTtl: recover && renewTtl },
+    body: { ...(allOf ? { allPages: true } : { routingKeys }), recover, renewTtl: recover && renewTtl, letExpire },
   }
 }
 
@@ -77,7 +93,7 @@ export function Close(props: CloseProps) {
       title={allOf ? `Close all circuits of ${allOf}` : `Close ${some}`}
       disabled={circuits.length === 0}
       stoppable
-      fields={{ queue: allOf ?? queues[0] ?? '', recover: true, renewTtl: false }}
+      fields={{ queue: allOf ?? queues[0] ?? '', recover: true, renewTtl: false, letExpire: false }}
       run={async ({ values, progress, signal, shown }) => {
         let closed = 0
         const step = (soFar: Closed) => {
@@ -112,17 +128,17 @@ export function Close(props: CloseProps) {
           <label>
             <input type="checkbox" {...box('recover')} /> Recover the dead letters behind them first, in order
           </label>
-          <Preview of={requestOf(props, values)} renew={box('renewTtl')} />
+          <Preview of={requestOf(props, values)} renew={box('renewTtl')} letExpire={box('letExpire')} />
         </>
       )}
     </Command>
   )
 }
 
-function Preview({ of: request, renew }: { of: ReturnType<typeof requestOf>; renew: ReturnType<Form<object>['box']> }) {
+function Preview({ of: request, ...choices }: Choices & { of: ReturnType<typeof requestOf> }) {
   return (
     <Response of={useDryRun(route, request)}>
-      {({ closed, messages, expired, remaining, nextExpiryAt }) => (
+      {({ closed, messages, expired, remaining, nextExpiryAt, wouldExpire }) => (
         <>
           <Total of={closed} />
           <p>
@@ -138,7 +154,7 @@ function Preview({ of: request, renew }: { of: ReturnType<typeof requestOf>; ren
                   replaced them.
                 </p>
               )}
-              <Expiries expired={expired} next={nextExpiryAt} renew={renew} />
+              <Expiries expired={expired} next={nextExpiryAt} wouldExpire={wouldExpire} {...choices} />
             </>
           ) : (
             <Note kind="warn">Newer messages will overtake {many(remaining, 'dead letter')}.</Note>
@@ -149,13 +165,14 @@ function Preview({ of: request, renew }: { of: ReturnType<typeof requestOf>; ren
   )
 }
 
-function resultOf({ closed, busy, messages, expired, remaining, warning }: Closed) {
+function resultOf({ closed, busy, messages, expired, remaining, warning, wouldExpire = 0 }: Closed) {
   return (
-    <Note kind={remaining + expired + busy > 0 ? 'warn' : 'good'}>
+    <Note kind={remaining + expired + busy + wouldExpire > 0 ? 'warn' : 'good'}>
       {many(closed, 'circuit')} closed, {many(messages, 'dead letter')} recovered.
       {expired > 0 && ` ${many(expired, 'message')} expired instead.`}
       {remaining > 0 && ` ${many(remaining, 'dead letter stays', 'dead letters stay')}, and newer messages overtake them.`}
       {warning && ` ${warning}`}
+      {wouldExpire > 0 && ` ${staysOpen(wouldExpire)}`}
       {busy > 0 && ` ${many(busy, 'circuit stays', 'circuits stay')} open, because a transaction holds the key. Try again.`}
     </Note>
   )

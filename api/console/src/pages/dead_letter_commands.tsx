@@ -9,7 +9,7 @@ import { useDryRun } from '../ui/preview'
 import { Progress, Total, totalOf } from '../ui/progress'
 import { Table } from '../ui/table'
 import { ChannelLink, MessageLink, UndoLink } from '../ui/value'
-import { Expiries } from './circuits_close'
+import { Expiries, staysOpen } from './circuits_close'
 
 /** Dead letters that match all of these. An empty text selects those without a key, a text or an error class. */
 export type Chosen = { channel?: string } & Pick<Schemas['DeadLettersFilter'], 'reason' | 'detail' | 'errorClass' | 'routingKey'>
@@ -49,10 +49,10 @@ function Counted({ messages, at }: { messages: number; at?: string }) {
   )
 }
 
-const recovering = { to: '', closeCircuits: true, renewTtl: false, overtake: false }
+const recovering = { to: '', closeCircuits: true, renewTtl: false, letExpire: false, overtake: false }
 
-function recoveryOf(selection: Selection, { to, closeCircuits, renewTtl, overtake }: typeof recovering, shown?: FormData) {
-  const options = closeCircuits ? { closeCircuits, renewTtl } : { overtake }
+function recoveryOf(selection: Selection, { to, overtake, ...closing }: typeof recovering, shown?: FormData) {
+  const options = closing.closeCircuits ? closing : { overtake }
   return { path: { name: selection.queue }, body: { ...selectionOf(selection, shown), to: to || undefined, ...options } }
 }
 
@@ -112,7 +112,7 @@ function Recovery({ of: selection, form: { values, box } }: { of: Selection; for
   const plan = useDryRun('/v1/queues/{name}/dead-letters/recover', recoveryOf(selection, values), recounts)
   return (
     <Response of={plan}>
-      {({ recovered, circuitOpen, byClosing = 0, expired, preview }) => (
+      {({ recovered, circuitOpen, byClosing = 0, expired, wouldExpire, preview }) => (
         <>
           <Total of={recovered} />
           <p>
@@ -135,7 +135,15 @@ function Recovery({ of: selection, form: { values, box } }: { of: Selection; for
               )}
             </label>
           )}
-          {closeCircuits && <Expiries expired={expired} next={preview?.nextExpiryAt} renew={box('renewTtl')} />}
+          {closeCircuits && (
+            <Expiries
+              expired={expired}
+              next={preview?.nextExpiryAt}
+              wouldExpire={wouldExpire}
+              renew={box('renewTtl')}
+              letExpire={box('letExpire')}
+            />
+          )}
           {!closeCircuits && !to && selection.ids.length > 0 && (
             <label>
               <input type="checkbox" {...box('overtake')} /> Let them overtake earlier dead letters of their keys
@@ -225,15 +233,17 @@ function resultOf(
     kept = 0,
     remaining = 0,
     expired = 0,
+    wouldExpire = 0,
     failed = [],
     warning,
   }: Partial<Schemas['RecoverResult']>,
 ) {
   const others = remaining - circuitOpen - queueFull - kept
   return (
-    <Note kind={remaining + failed.length + expired > 0 || warning ? 'warn' : 'good'}>
+    <Note kind={remaining + failed.length + expired + wouldExpire > 0 || warning ? 'warn' : 'good'}>
       <p>{done}</p>
       {warning && <p>{warning}</p>}
+      {wouldExpire > 0 && <p>{staysOpen(wouldExpire)}</p>}
       {expired > 0 && <p>{many(expired, 'held message')} expired instead, at the end of the TTL.</p>}
       {circuitOpen > 0 && (
         <p>

@@ -70,6 +70,7 @@ var adviceByErrorCode = map[domain.Code]string{
 	domain.LinkNotFound:       "see leat link list",
 	domain.LinkConflict:       "see leat link alter, leat link enable and leat link disable",
 	domain.WouldOvertake:      "leat circuit close recovers a key's dead letters in order; --overtake lets only the named ones pass",
+	domain.WouldExpire:        expiryChoices,
 	domain.OrderLost:          "standard queues and dead letters have no order: link from an exchange, a FIFO queue or a stream, or to a standard queue",
 	domain.PointNotFound:      "see leat point list, or make one with leat point create",
 	domain.RelayNotFound:      "see leat relay list",

@@ -128,6 +128,8 @@ func circuitCloseCommand(c *cli) *cobra.Command {
 		Short: "Close a circuit breaker: resume delivery for the routing key",
 		Long: "Close a circuit breaker: resume delivery for the routing key. Its failed and held messages return to the queue,\n" +
 			"in order, and its skipped dead letters stay. leat circuit list shows what would return, and what would expire.\n" +
+			"A circuit stays open if its newest message would expire while an older one is delivered. Then choose --renew-ttl,\n" +
+			"--let-expire or --recover=false. With --all, the command closes the others, and exits with 5.\n" +
 			"After an outage, waiting for the circuit's probe is usually enough.",
 		Example: `  leat circuit close orders ann
   leat circuit close orders --all
@@ -138,8 +140,9 @@ func circuitCloseCommand(c *cli) *cobra.Command {
 	recovers := flags.Bool("recover", true, "return the failed and held messages; --recover=false abandons them, as skipped dead letters")
 	exceptSkipped := flags.Bool("except-skipped", true, "leave the skipped dead letters; --except-skipped=false replays them too, out of order")
 	renewTTL := flags.Bool("renew-ttl", false, "give held messages the queue's TTL anew, or none, so that they do not expire now")
+	letExpire := flags.Bool("let-expire", false, "close even if the newest message of a key expires while an older one is delivered")
 	cmd.RunE = c.withBroker(func(c *call) error {
-		req := api.CloseCircuitRequest{Abandon: !*recovers, ReplaySkipped: *recovers && !*exceptSkipped, RenewTTL: *renewTTL}
+		req := api.CloseCircuitRequest{Abandon: !*recovers, ReplaySkipped: *recovers && !*exceptSkipped, RenewTTL: *renewTTL, LetExpire: *letExpire}
 		switch {
 		case *all && len(c.args) > 1:
 			return usageErrorf(cmd, "a routing key and --all exclude each other")
@@ -193,6 +196,7 @@ func closeAllCircuits(c *call, each api.CloseCircuitRequest) error {
 		}
 		total.Closed += page.Closed
 		total.Busy += page.Busy
+		total.WouldExpire += page.WouldExpire
 		total.Messages += page.Messages
 		total.Expired += page.Expired
 		total.Skipped += page.Skipped
@@ -207,13 +211,26 @@ func closeAllCircuits(c *call, each api.CloseCircuitRequest) error {
 	if total.Remaining > 0 {
 		text += remainingText(total.Remaining, c.args[0])
 	}
+	if total.WouldExpire > 0 {
+		text += "\n" + wouldExpireText(total.WouldExpire)
+	}
 	if err := c.printResult(total, "%s", text); err != nil {
 		return err
 	}
 	if total.Busy > 0 {
 		return fmt.Errorf("open transactions kept %s from closing: run the command again when they have ended", pluralize(total.Busy, "circuit"))
 	}
+	if total.WouldExpire > 0 {
+		return errSomeUnchanged
+	}
 	return nil
+}
+
+const expiryChoices = "--renew-ttl delivers all messages, --let-expire only those that have not expired, and leat circuit close --recover=false none"
+
+// wouldExpireText counts the circuits that a command has refused to close, and names the choices.
+func wouldExpireText(circuits int64) string {
+	return pluralize(circuits, "circuit") + " left open, because the newest message is past its TTL, so that the key would end on an older one:\n  " + expiryChoices
 }
 
 // closeOutcomeText says what has become of the dead letters that a close was to recover.

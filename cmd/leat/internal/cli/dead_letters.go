@@ -237,7 +237,8 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 			"routing key. With --to, they become new messages of another channel. Dead letters that you select by\n" +
 			"a filter or by --all stay dead letters while the circuit of their key is not closed, unless you pass\n" +
 			"--close-circuits. If you interrupt the command, recovered messages stay recovered, and you can run it again." + someLeftExitHelp +
-			"\nWith --to, it also means that some stay because the queue that has forwarded them has kept them too.",
+			"\nWith --to, it also means that some stay because the queue that has forwarded them has kept them too." +
+			"\nWith --close-circuits, it also means that a circuit stays open, because its key would end on an older message.",
 		Example: "  leat dead-letters recover orders --id 4711\n" +
 			"  leat dead-letters recover orders --reason retries_exhausted --after 2h\n" +
 			"  leat dead-letters recover orders --all --ttl 1h",
@@ -248,6 +249,7 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 	overtake := cmd.Flags().Bool("overtake", false, "with --id: let a message pass earlier dead letters of its key, which its circuit may deliver after it")
 	closes := cmd.Flags().Bool("close-circuits", false, "close the circuits that block them, which recovers all failed and held messages of their keys")
 	renewTTL := cmd.Flags().Bool("renew-ttl", false, "with --close-circuits: give held messages the queue's TTL anew, or none, so that they do not expire now")
+	letExpire := cmd.Flags().Bool("let-expire", false, "with --close-circuits: close even if the newest message of a key expires while an older one is delivered")
 	dryRun := cmd.Flags().Bool("dry-run", false, "only count what would be recovered if it found a route and room, and change nothing")
 	cmd.RunE = c.withBroker(func(c *call) error {
 		ids, filter, err := choice.toSelection(cmd)
@@ -262,12 +264,12 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		}
 		result, err := c.recoverDeadLetters(api.RecoverRequest{
 			IDs: ids, Filter: filter, All: choice.all, TTL: api.Duration(*ttl), To: flagIfSet(cmd, "to", to), Overtake: *overtake,
-			CloseCircuits: *closes, RenewTTL: *renewTTL, DryRun: *dryRun,
+			CloseCircuits: *closes, RenewTTL: *renewTTL, LetExpire: *letExpire, DryRun: *dryRun,
 		})
 		if err != nil {
 			return err
 		}
-		foundNone := result.Recovered+result.Remaining+result.CircuitOpen+result.Closed == 0 && ids == nil
+		foundNone := result.Recovered+result.Remaining+result.CircuitOpen+result.Closed+result.WouldExpire == 0 && ids == nil
 		err = c.show(result, func(t *table) {
 			dryRunRow(t, *dryRun)
 			text := recoverySummary(&result)
@@ -275,7 +277,9 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 				text += ": " + c.whyNoDeadLetter()
 			}
 			t.row(text)
-			if result.CircuitOpen > 0 {
+			if result.WouldExpire > 0 {
+				t.row(wouldExpireText(result.WouldExpire))
+			} else if result.CircuitOpen > 0 {
 				t.row(circuitAdvice(c.args[0], flagIfSet(cmd, "key", &choice.routingKey), *to == ""))
 			}
 			failedMessageRows(t, result.Failed)
@@ -284,7 +288,7 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 		if foundNone && len(result.ErrorQueues) == 0 && !c.machineReadable { // the queue may be an error queue itself
 			c.noteErrorQueues(c.fetchErrorQueuesForHint())
 		}
-		if err == nil && result.QueueFull+result.Kept > 0 {
+		if err == nil && result.QueueFull+result.Kept+result.WouldExpire > 0 {
 			return errSomeUnchanged
 		}
 		return errorIfAnyFailed(err, result.Failed)

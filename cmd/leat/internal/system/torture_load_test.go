@@ -416,7 +416,7 @@ func (t *torture) recover(ctx context.Context, queue string, r *rand.Rand) {
 			return api.RecoverResult{}, err
 		}
 		for _, circuit := range circuits.Circuits {
-			if _, err := c.CloseCircuit(ctx, queue, circuit.RoutingKey, api.CloseCircuitRequest{Recover: true}); err != nil {
+			if _, err := c.CloseCircuit(ctx, queue, circuit.RoutingKey, api.CloseCircuitRequest{Recover: true, LetExpire: true}); err != nil {
 				return api.RecoverResult{}, err
 			}
 		}
