@@ -108,7 +108,10 @@ type UpdateConfig struct {
 	// Snapshot, if set, lets the update load only the messages after the snapshot's version. See LoadAfter. Each call of
 	// the callback gets a copy of its State, so a State that holds a reference needs WithClone.
 	Snapshot *Snapshot
-	// AllowTrimmed lets the update proceed even if retention or an erasure has removed part of the key's history.
+	// AllowErased lets the update proceed even if some of the key's events were erased. It still fails if retention has removed
+	// events that no snapshot covers.
+	AllowErased bool
+	// AllowTrimmed lets the update proceed on whatever retention and erasures have left of the key's history.
 	AllowTrimmed bool
 	// DedupID is an idempotency key for the whole update, and replaces the dedup IDs of its messages. Repeating the
 	// update returns the first result, marked as Duplicate, without running the callback again. That holds for as long
@@ -132,6 +135,19 @@ func (c UpdateConfig) checkClone() error {
 	}
 	return fmt.Errorf("update: the snapshot's state holds a reference, so pass config.WithClone(func(state any) any "+
 		"{ /* return a copy of state.(%T) */ }). %s", c.Snapshot.State, cloneAdvice)
+}
+
+func (c UpdateConfig) allowsErased() bool { return c.AllowErased || c.AllowTrimmed }
+
+// checkComplete refuses a history that lacks events, unless the config allows that.
+func (c UpdateConfig) checkComplete(history KeyHistory) error {
+	switch {
+	case history.isTrimmed() && !c.AllowTrimmed:
+		return ErrHistoryTrimmed
+	case history.PartlyErased && !c.allowsErased():
+		return fmt.Errorf("%w. Some events were erased: if the decision does not need them, set UpdateConfig.AllowErased", ErrHistoryTrimmed)
+	}
+	return nil
 }
 
 // isolate returns a history with a copy of its snapshot, so that a decision cannot change the application's.
@@ -167,6 +183,8 @@ func isOutdated(err error, version int64) bool {
 // returns. It starts over if another append, an erasure or a restore has changed the key meanwhile, until the context
 // ends, so the callback must have no side effects. If the callback returns no messages, the result is empty.
 //
+// The updates of one key in one Client take turns, so that they do not conflict with each other.
+//
 // Update fails with ErrHistoryTrimmed rather than pass on an incomplete history. Calling it again is safe after any
 // error except an *UnansweredError.
 func (c *Client) Update(ctx context.Context, stream, key string, decide func(api.KeyPage) ([]api.Message, error)) (api.PublishResult, error) {
@@ -179,12 +197,25 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 	if err := config.checkClone(); err != nil {
 		return api.PublishResult{}, err
 	}
+	leave, err := c.turns.take(ctx, entityName{stream, key})
+	if err != nil {
+		return api.PublishResult{}, err
+	}
+	defer leave()
+	load := func() (KeyHistory, error) {
+		return c.loadKeyAfterSnapshot(ctx, stream, key, config.Snapshot, config.DedupID)
+	}
+	return c.loadAndAppend(ctx, stream, key, config, load, func(h KeyHistory) ([]api.Message, error) { return decide(config.isolate(h)) })
+}
+
+// loadAndAppend loads, decides and appends, until the append meets no conflict.
+func (c *Client) loadAndAppend(
+	ctx context.Context, stream, key string, config UpdateConfig, load func() (KeyHistory, error), decide func(KeyHistory) ([]api.Message, error),
+) (api.PublishResult, error) {
 	retries := supervise.Backoff{Min: 2 * time.Millisecond, Max: 200 * time.Millisecond}
 	var conflict error
 	for pause := time.Duration(0); ; {
-		history, _, err := retryUnknownOutcome(ctx, func() (KeyHistory, error) {
-			return c.loadKeyAfterSnapshot(ctx, stream, key, config.Snapshot, config.DedupID)
-		})
+		history, _, err := retryUnknownOutcome(ctx, load)
 		if err != nil {
 			return api.PublishResult{}, err
 		}
@@ -194,10 +225,10 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 		if conflict != nil {
 			return api.PublishResult{}, conflict
 		}
-		if !config.AllowTrimmed && history.isIncomplete() {
-			return api.PublishResult{}, fmt.Errorf("update %q in %s: %w", key, stream, ErrHistoryTrimmed)
+		if err := config.checkComplete(history); err != nil {
+			return api.PublishResult{}, fmt.Errorf("update %q in %s: %w", key, stream, err)
 		}
-		messages, err := decide(config.isolate(history))
+		messages, err := decide(history)
 		if err != nil || len(messages) == 0 {
 			return api.PublishResult{}, err
 		}

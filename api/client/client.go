@@ -71,6 +71,7 @@ type Client struct {
 	onWarning           func(channel, warning string)
 	injectTrace         func(context.Context, map[string]string)
 	declaredReplyQueues *sync.Map // the reply queues that this client has declared
+	turns               *keyTurns
 	credentials         brokerCredentials
 }
 
@@ -99,7 +100,8 @@ func New(baseURL string, options Options) (*Client, error) {
 	if options.HTTP == nil {
 		options.HTTP = &http.Client{Transport: newTransport(options, socket)}
 	}
-	return &Client{baseURL: base, options: options, http: options.HTTP, declaredReplyQueues: &sync.Map{}, credentials: who}, nil
+	turns := &keyTurns{lines: map[entityName]*keyLine{}}
+	return &Client{baseURL: base, options: options, http: options.HTTP, declaredReplyQueues: &sync.Map{}, turns: turns, credentials: who}, nil
 }
 
 // newTransport returns Go's default transport with more idle connections. The default keeps

@@ -24,7 +24,7 @@ type EntityCacheConfig[S any] struct {
 	Snapshots Snapshots[S]
 	// MaxKeys is the most keys to remember. The least recently used one is forgotten first. Default: 10,000.
 	MaxKeys int
-	// TTL is how long after its last load a key is loaded again. Default: 5 minutes.
+	// TTL is how long a state is used until the key is loaded anew, from its snapshot or its first event. Default: 5 minutes.
 	TTL time.Duration
 	// Clone returns a copy of a state that shares nothing that Fold or a decision changes. It is required if S holds a
 	// reference: a pointer, slice, map, interface, function or channel, at any depth. A string or a time.Time is none.
@@ -34,7 +34,8 @@ type EntityCacheConfig[S any] struct {
 }
 
 // EntityCache remembers the states of keys, so that its Update can decide and append without loading first. The broker
-// refuses an append that rests on an outdated state, and Update then loads the key. Goroutines may use it concurrently.
+// refuses an append that rests on an outdated state, and Update then loads the events that it lacks. Goroutines may use it
+// concurrently.
 type EntityCache[S any] struct {
 	client *Client
 	config EntityCacheConfig[S]
@@ -48,8 +49,6 @@ type EntityCache[S any] struct {
 // for it again.
 const loadsAfterConflict = 2
 
-type entityName struct{ stream, key string }
-
 // entity is what the cache remembers of a key.
 type entity[S any] struct {
 	entityName
@@ -61,6 +60,7 @@ type entity[S any] struct {
 	expires  time.Time // zero until the key has been loaded
 	loadsDue int       // the number of updates that still have to load first
 	unsaved  int       // the number of events after the latest snapshot
+	erased   bool      // some events of the key were erased
 }
 
 // NewEntityCache returns an empty cache for the streams of a client's broker.
@@ -95,74 +95,149 @@ func (c *EntityCache[S]) Update(ctx context.Context, stream, key string, config 
 	if config.Snapshot != nil {
 		return result, errors.New("update with a cache: config.Snapshot must be nil")
 	}
-	e := c.take(entityName{stream, key})
-	var decided []api.Message
-	kept := func() (S, error) { return c.config.Clone(e.state), nil }
-	keepAndDecide := func(state S) ([]api.Message, error) {
-		e.state = c.config.Clone(state) // the callback may change its own
-		e.events = nil
-		messages, err := decide(state)
-		if err != nil {
-			return nil, err
-		}
-		decided = c.client.asStored(ctx, messages)
-		return messages, c.config.Snapshots.check(kept, key, e.version, decided)
+	if c.config.Snapshots.Stream == stream {
+		return result, errSnapshotsConfig
+	}
+	name := entityName{stream, key}
+	leave, err := c.client.turns.take(ctx, name)
+	if err != nil {
+		return result, err
+	}
+	defer leave()
+	u := cachedUpdate[S]{
+		cache: c, entity: c.take(name), decide: decide,
+		folding: folding[S]{client: c.client, entityName: name, snapshots: c.config.Snapshots, config: config},
 	}
 	var done bool
-	if result, done, err = c.tryRemembered(ctx, e, config, keepAndDecide); !done {
-		e.basis = ""
-		result, err = updateState(ctx, c.client, stream, key, c.config.Snapshots, config, func(h KeyHistory, state S, _ func() (S, error)) ([]api.Message, error) {
-			c.loaded(&e, h)
-			return keepAndDecide(state)
-		})
+	if result, done, err = u.tryRemembered(ctx); !done {
+		load := func() (KeyHistory, error) { return u.load(ctx) }
+		result, err = c.client.loadAndAppend(ctx, stream, key, config, load, func(h KeyHistory) ([]api.Message, error) { return u.decideOnLoaded(ctx, h) })
+		err = u.folding.finish(ctx, err)
 	}
-	e.appended(decided, result.Messages)
-	if e.basis != "" {
-		c.put(e)
+	u.entity.appended(u.decided, result.Messages)
+	if u.entity.basis != "" && !u.doubted {
+		c.put(u.entity)
 	}
 	return result, err
 }
 
+// cachedUpdate is one call of EntityCache.Update.
+type cachedUpdate[S any] struct {
+	cache   *EntityCache[S]
+	entity  entity[S]
+	folding folding[S]
+	decide  func(S) ([]api.Message, error)
+
+	decided  []api.Message // the last decision, as the broker stores it
+	doubted  bool          // a load has begun, and the entity has not been moved to its result
+	caughtUp bool          // that result has only the events that follow the entity
+}
+
+// isUsable reports whether the update may start from the entity's state.
+func (u *cachedUpdate[S]) isUsable() bool {
+	return u.entity.basis != "" && time.Now().Before(u.entity.expires) && !u.folding.snapshots.isDue(u.entity.unsaved)
+}
+
 // tryRemembered appends a decision on the cached state. done is false if the key has to be loaded first.
-func (c *EntityCache[S]) tryRemembered(ctx context.Context, e entity[S], config UpdateConfig, decide func(S) ([]api.Message, error),
-) (result api.PublishResult, done bool, err error) {
-	if e.loadsDue > 0 || time.Now().After(e.expires) || c.config.Snapshots.isDue(e.unsaved) {
+func (u *cachedUpdate[S]) tryRemembered(ctx context.Context) (result api.PublishResult, done bool, err error) {
+	e, config := &u.entity, u.folding.config
+	if !u.isUsable() || e.loadsDue > 0 || e.erased && !config.allowsErased() {
 		return result, false, nil
 	}
 	var messages []api.Message
-	state, err := c.config.Snapshots.foldAll(e.state, e.events)
+	state, err := u.resume(nil)
 	if err == nil {
-		messages, err = decide(state)
+		messages, err = u.keepAndDecide(ctx, state)
 	}
 	if err != nil || len(messages) == 0 { // a refusal counts only if the state is known to be current
 		return result, false, err
 	}
-	result, err = c.client.appendDecision(ctx, e.stream, e.key, e.version, e.basis, config, messages)
+	result, err = u.cache.client.appendDecision(ctx, e.stream, e.key, e.version, e.basis, config, messages)
 	outdated := hasErrorCode(err, domain.VersionConflict) || hasErrorCode(err, domain.DedupConflict)
 	repeated := config.DedupID != "" && len(result.Messages) > 0 && result.Messages[0].Duplicate // the first call may have stored more events
 	return result, !outdated && !repeated, err
 }
 
-// loaded moves an entity to a loaded history. An incomplete one is not kept: later updates have to see its gap.
-func (c *EntityCache[S]) loaded(e *entity[S], h KeyHistory) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	concurrent := c.entities[e.entityName]
-	if e.expires.IsZero() || e.version == h.Version || concurrent != nil && entityOf[S](concurrent).version == h.Version {
+// resume folds the entity's own events into its state, and then some more. A fold that fails may have spoiled that state.
+func (u *cachedUpdate[S]) resume(more []api.StreamMessage) (S, error) {
+	state, err := u.folding.snapshots.foldAll(u.entity.state, append(u.entity.events, more...))
+	if err != nil {
+		u.entity.basis = ""
+	}
+	return state, err
+}
+
+func (u *cachedUpdate[S]) keepAndDecide(ctx context.Context, state S) ([]api.Message, error) {
+	e, clone := &u.entity, u.cache.config.Clone
+	e.state = clone(state) // the callback may change its own
+	e.events = nil
+	messages, err := u.decide(state)
+	if err != nil {
+		return nil, err
+	}
+	u.decided = u.cache.client.asStored(ctx, messages)
+	return messages, u.folding.snapshots.check(func() (S, error) { return clone(e.state), nil }, e.key, e.version, u.decided)
+}
+
+// load returns the events that the entity lacks, or else the key's history. The broker checks the entity as it checks a snapshot.
+func (u *cachedUpdate[S]) load(ctx context.Context) (h KeyHistory, err error) {
+	u.doubted = true
+	u.caughtUp = false
+	if !u.isUsable() {
+		return u.folding.load(ctx)
+	}
+	e, c, snapshots := &u.entity, u.cache.client, u.folding.snapshots
+	known, dedupID := &Snapshot{Version: e.version, Basis: e.basis}, u.folding.config.DedupID
+	if snapshots.Stream == "" {
+		h, err = c.loadKeyAfterSnapshot(ctx, e.stream, e.key, known, dedupID)
+	} else { // with more events than this, a snapshot is due or has been stored
+		h, err = c.loadPageAfter(ctx, e.stream, e.key, known, snapshots.every()-e.unsaved, dedupID)
+	}
+	u.caughtUp = e.isContinuedBy(h) && !snapshots.isDue(e.unsaved+len(h.Messages))
+	isWhole := h.Snapshot == nil && snapshots.Stream == ""
+	if err != nil || h.Appended != nil || u.caughtUp || isWhole {
+		return h, err
+	}
+	return u.folding.load(ctx)
+}
+
+// isContinuedBy reports whether a history has all the events after the entity, and none before them has changed. The broker only
+// counts a key's erased events, so that is certain if the basis is the same, or if the key has never lost an event.
+func (e *entity[S]) isContinuedBy(h KeyHistory) bool {
+	return h.Snapshot != nil && h.Version == e.version+int64(len(h.Messages)) && (h.Basis == e.basis || h.First == 1 && !h.PartlyErased)
+}
+
+// decideOnLoaded moves the entity to a history from load, and decides on its state.
+func (u *cachedUpdate[S]) decideOnLoaded(ctx context.Context, h KeyHistory) (_ []api.Message, err error) {
+	e := &u.entity
+	if e.expires.IsZero() || e.version == h.Version {
 		e.loadsDue = max(e.loadsDue-1, 0)
 	} else {
 		e.loadsDue = loadsAfterConflict
 	}
+	var state S
+	if u.caughtUp {
+		state, err = u.resume(h.Messages)
+		e.unsaved += len(h.Messages)
+	} else {
+		state, err = u.folding.fold(h)
+		e.expires = time.Now().Add(u.cache.config.TTL)
+		e.erased = h.PartlyErased
+		e.unsaved = len(h.Messages)
+		if u.folding.snapshots.isDue(e.unsaved) { // this update stores one
+			e.unsaved = 0
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	u.doubted = false
 	e.version = h.Version
 	e.basis = h.Basis
-	e.expires = time.Now().Add(c.config.TTL)
-	e.unsaved = len(h.Messages)
-	if c.config.Snapshots.isDue(e.unsaved) { // this update stores one
-		e.unsaved = 0
-	}
-	if h.isIncomplete() {
+	if h.isTrimmed() { // later updates have to see the gap
 		e.basis = ""
 	}
+	return u.keepAndDecide(ctx, state)
 }
 
 // asStored returns messages with their causes and trace, but without the causes' header, which the broker does not store.

@@ -41,16 +41,29 @@ func (c *Client) LoadFrom(ctx context.Context, stream, key string, version int64
 	return c.loadKeyPages(ctx, stream, key, version, nil, "")
 }
 
+// maxKeyPage is the most messages that the broker puts into a page.
+const maxKeyPage = 1000
+
+func keyPageQuery(limit int, dedupID string) url.Values {
+	v := url.Values{"limit": {strconv.Itoa(limit)}}
+	setIfNotEmpty(v, "dedupId", dedupID)
+	return v
+}
+
+// addTo makes a query ask for the messages that follow the snapshot.
+func (s *Snapshot) addTo(query url.Values) {
+	query.Set("snapshot", strconv.FormatInt(s.Version, 10))
+	setIfNotEmpty(query, "basis", s.Basis)
+}
+
 // loadKeyPages fetches a routing key's history, from a version or after a snapshot, and merges the pages. It stops early
 // if the broker reports that an append with the given dedup ID is already stored.
 func (c *Client) loadKeyPages(ctx context.Context, stream, key string, version int64, snapshot *Snapshot, dedupID string) (all api.KeyPage, err error) {
 	for from := version; ; {
 		first := from == version
-		v := url.Values{"limit": {"1000"}}
-		setIfNotEmpty(v, "dedupId", dedupID)
+		v := keyPageQuery(maxKeyPage, dedupID)
 		if first && snapshot != nil {
-			v.Set("snapshot", strconv.FormatInt(snapshot.Version, 10))
-			setIfNotEmpty(v, "basis", snapshot.Basis)
+			snapshot.addTo(v)
 		} else {
 			setIfNotZero(v, "from", from)
 		}
@@ -92,7 +105,18 @@ func (c *Client) loadKeyAfterSnapshot(ctx context.Context, stream, key string, s
 	return KeyHistory{page, snapshot}, err
 }
 
-// isIncomplete reports whether retention or an erasure has removed events on which the key's state depends.
-func (h KeyHistory) isIncomplete() bool {
-	return h.PartlyErased || slices.ContainsFunc(h.Gaps, func(g api.KeyGap) bool { return g.Cause == domain.GapRetention })
+// loadPageAfter returns only the first page of the messages that follow a snapshot.
+func (c *Client) loadPageAfter(ctx context.Context, stream, key string, snapshot *Snapshot, limit int, dedupID string) (KeyHistory, error) {
+	v := keyPageQuery(min(limit, maxKeyPage), dedupID)
+	snapshot.addTo(v)
+	page, err := c.fetchKeyPage(ctx, stream, key, v)
+	if !page.SnapshotValid {
+		snapshot = nil
+	}
+	return KeyHistory{page, snapshot}, err
+}
+
+// isTrimmed reports whether retention has removed events on which the key's state depends.
+func (h KeyHistory) isTrimmed() bool {
+	return slices.ContainsFunc(h.Gaps, func(g api.KeyGap) bool { return g.Cause == domain.GapRetention })
 }

@@ -28,9 +28,11 @@ type Snapshots[S any] struct {
 	Initial func() S
 }
 
+func (s Snapshots[S]) every() int { return positiveOr(s.Every, 100) }
+
 // isDue reports whether so many events call for a new snapshot.
 func (s Snapshots[S]) isDue(events int) bool {
-	return s.Stream != "" && events >= positiveOr(s.Every, 100)
+	return s.Stream != "" && events >= s.every()
 }
 
 // foldAll names an event that Decode has refused. It does not wrap the fold's own errors, which callers may compare with ==.
@@ -85,104 +87,151 @@ type storedSnapshot[S any] struct {
 func UpdateState[S any](
 	ctx context.Context, c *Client, stream, key string, snapshots Snapshots[S], config UpdateConfig, decide func(state S) ([]api.Message, error),
 ) (api.PublishResult, error) {
-	if snapshots.Stream == "" {
+	if snapshots.Stream == "" || snapshots.Stream == stream || snapshots.Fold == nil || config.Snapshot != nil {
 		return api.PublishResult{}, errSnapshotsConfig
 	}
-	return updateState(ctx, c, stream, key, snapshots, config, func(h KeyHistory, state S, refold func() (S, error)) ([]api.Message, error) {
+	name := entityName{stream, key}
+	leave, err := c.turns.take(ctx, name)
+	if err != nil {
+		return api.PublishResult{}, err
+	}
+	defer leave()
+	f := folding[S]{client: c, entityName: name, snapshots: snapshots, config: config}
+	load := func() (KeyHistory, error) { return f.load(ctx) }
+	result, err := c.loadAndAppend(ctx, stream, key, config, load, func(h KeyHistory) ([]api.Message, error) {
+		state, err := f.fold(h)
+		if err != nil {
+			return nil, err
+		}
 		messages, err := decide(state)
 		if err != nil {
 			return nil, err
 		}
-		return messages, snapshots.check(refold, key, h.Version, c.asStored(ctx, messages))
+		return messages, snapshots.check(func() (S, error) { return f.stateOf(h) }, key, h.Version, c.asStored(ctx, messages))
 	})
+	return result, f.finish(ctx, err)
 }
 
 var errSnapshotsConfig = errors.New("update state: it needs Snapshots with a Fold and a Stream of their own, and no config.Snapshot")
 
-// updateState implements UpdateState. Without a Stream in snapshots, it folds all events.
-func updateState[S any](
-	ctx context.Context, c *Client, stream, key string, snapshots Snapshots[S], config UpdateConfig,
-	decide func(h KeyHistory, state S, refold func() (S, error)) ([]api.Message, error),
-) (_ api.PublishResult, err error) {
-	if snapshots.Stream == stream || snapshots.Fold == nil || config.Snapshot != nil {
-		return api.PublishResult{}, errSnapshotsConfig
+// folding is the part of the snapshots in one update. If they have no Stream, it folds all events.
+type folding[S any] struct {
+	entityName
+
+	client    *Client
+	snapshots Snapshots[S]
+	config    UpdateConfig
+
+	page     *api.KeyPage // the key's last message in the stream of snapshots, once that has been read
+	latest   *Snapshot    // the version and the basis in that message, if it is a snapshot
+	misfit   error        // why its state is no S
+	unlisted bool         // it does not list the fields of its type, so a misfit may not show
+
+	fresh    api.Message // a new snapshot
+	unstored error       // why that could not be encoded
+}
+
+// load returns the key's history after the latest snapshot that can be used.
+func (f *folding[S]) load(ctx context.Context) (KeyHistory, error) {
+	after := func(snapshot *Snapshot) (KeyHistory, error) {
+		return f.client.loadKeyAfterSnapshot(ctx, f.stream, f.key, snapshot, f.config.DedupID)
 	}
-	var latest api.KeyPage
-	if snapshots.Stream != "" {
-		latest, _, err = retryUnknownOutcome(ctx, func() (api.KeyPage, error) {
-			return c.ReadKey(ctx, snapshots.Stream, key, KeyFilter{Backwards: true, Limit: 1})
-		})
+	if f.page == nil && f.snapshots.Stream != "" {
+		if err := f.readLatest(ctx); err != nil {
+			return KeyHistory{}, err
+		}
 	}
+	if f.misfit != nil {
+		return after(nil)
+	}
+	history, err := after(f.latest)
+	mayHaveAllEvents := history.First == 1 || history.PartlyErased
+	if err != nil || history.Snapshot == nil || !f.unlisted || !mayHaveAllEvents {
+		return history, err
+	}
+	whole, err := after(nil)
+	if whole.isTrimmed() {
+		return history, err
+	}
+	return whole, err
+}
+
+// readLatest reads the key's latest snapshot, and compares its type with S.
+func (f *folding[S]) readLatest(ctx context.Context) error {
+	page, err := f.client.ReadKey(ctx, f.snapshots.Stream, f.key, KeyFilter{Backwards: true, Limit: 1})
 	if err != nil {
-		return api.PublishResult{}, err
+		return err
 	}
-	snapshot, misfit := snapshotIn[S](latest)
-	if misfit == nil {
-		config.Snapshot = snapshot
+	f.page = &page
+	var last storedSnapshot[json.RawMessage]
+	found := len(page.Messages) > 0 && Decode(page.Messages[0].Content, &last) == nil && last.Version > 0 && last.State != nil
+	if !found {
+		return nil
 	}
-	var (
-		fresh    api.Message
-		unstored error
-	)
-	result, err := c.UpdateWith(ctx, stream, key, config, func(h KeyHistory) (_ []api.Message, err error) {
-		// That of an earlier attempt may have data that has been erased since.
-		fresh = api.Message{}
-		unstored = nil
-		fold := func() (S, error) {
-			var s storedSnapshot[S]
-			if h.Snapshot != nil { // decode anew, because a decision may have changed the state
-				if err := Decode(latest.Messages[0].Content, &s); err != nil {
-					return s.State, err
-				}
-			} else if snapshots.Initial != nil {
-				s.State = snapshots.Initial()
-			}
-			return snapshots.foldAll(s.State, h.Messages)
-		}
-		state, err := fold()
-		if err != nil {
-			return nil, err
-		}
-		// A snapshot of an incomplete history would hide the gap from later updates.
-		if (misfit != nil || snapshots.isDue(len(h.Messages))) && !h.isIncomplete() {
-			fresh, unstored = encodeSnapshot(storedSnapshot[S]{h.Version, state, h.Basis})
-		}
-		return decide(h, state, fold)
-	})
-	if misfit != nil && errors.Is(err, ErrHistoryTrimmed) && c.wouldComplete(ctx, stream, key, snapshot) {
-		return result, fmt.Errorf("%w, and its snapshot does not match the state's type (%s). "+convertAdvice, err, misfit.Error(), key, snapshots.Stream)
+	f.latest = &Snapshot{Version: last.Version, Basis: last.Basis}
+	f.misfit = checkSnapshotFields[S](page.Messages[0].Content)
+	now, then := fieldsOf(reflect.TypeFor[S]()), storedFields(page.Messages[0].Content)
+	f.unlisted = now != nil && then == nil
+	if f.misfit == nil && then != nil {
+		f.misfit = now.checkAddedSince(then)
 	}
-	// Replace a misfit even after a refusal, or an entity that refuses everything would be replayed for ever.
-	if (err == nil || misfit != nil) && unstored == nil && fresh.Payload != nil {
-		fresh.RoutingKey = key
-		fresh.ExpectedVersion = &latest.Version
+	return nil
+}
+
+// stateOf returns a new state for a history from load, which no decision has changed.
+func (f *folding[S]) stateOf(h KeyHistory) (S, error) {
+	var s storedSnapshot[S]
+	if h.Snapshot != nil {
+		if err := Decode(f.page.Messages[0].Content, &s); err != nil {
+			return s.State, err
+		}
+	} else if f.snapshots.Initial != nil {
+		s.State = f.snapshots.Initial()
+	}
+	return f.snapshots.foldAll(s.State, h.Messages)
+}
+
+// fold returns the state of a history. It encodes a new snapshot now, before a decision can change the state.
+func (f *folding[S]) fold(h KeyHistory) (S, error) {
+	// That of an earlier attempt may have data that has been erased since.
+	f.fresh = api.Message{}
+	f.unstored = nil
+	state, err := f.stateOf(h)
+	// A snapshot would hide what retention has removed from later updates. An erasure still shows, in its basis.
+	if err == nil && (f.needsReplacing() || f.snapshots.isDue(len(h.Messages))) && !h.isTrimmed() {
+		f.fresh, f.unstored = encodeSnapshot(storedSnapshot[S]{h.Version, state, h.Basis})
+	}
+	return state, err
+}
+
+func (f *folding[S]) needsReplacing() bool { return f.misfit != nil || f.unlisted }
+
+// finish stores the new snapshot, if there is one. It returns the update's error, with advice if a conversion would help.
+func (f *folding[S]) finish(ctx context.Context, err error) error {
+	if f.misfit != nil && errors.Is(err, ErrHistoryTrimmed) && f.wouldComplete(ctx) {
+		return fmt.Errorf("%w, and its snapshot does not match the state's type (%s). "+convertAdvice, err, f.misfit.Error(), f.key, f.snapshots.Stream)
+	}
+	// Replace a snapshot even after a refusal, or an entity that refuses everything would be replayed for ever.
+	if (err == nil || f.needsReplacing()) && f.unstored == nil && f.fresh.Payload != nil {
+		f.fresh.RoutingKey = f.key
+		f.fresh.ExpectedVersion = &f.page.Version
 		storing, cancel := context.WithTimeout(WithCauses(ctx), stallSeconds*time.Second)
 		defer cancel()
-		_, unstored = c.Publish(storing, snapshots.Stream, fresh)
+		_, f.unstored = f.client.Publish(storing, f.snapshots.Stream, f.fresh)
 	}
-	if unstored != nil && !hasErrorCode(unstored, domain.VersionConflict) { // a concurrent update has stored one, or an erasure has run
-		slog.WarnContext(ctx, "the snapshot was not stored", "stream", snapshots.Stream, "error", unstored)
+	if f.unstored != nil && !hasErrorCode(f.unstored, domain.VersionConflict) { // a concurrent update has stored one, or an erasure has run
+		slog.WarnContext(ctx, "the snapshot was not stored", "stream", f.snapshots.Stream, "error", f.unstored)
 	}
-	return result, err
+	return err
 }
 
 const convertAdvice = `To convert the snapshot, load the last message of key %q in %s, change its "state" to the new type, ` +
-	`keep the rest of its payload, and publish that to the same stream and key`
+	`keep the rest of its payload, and publish that to the same stream and key, without its headers`
 
-// wouldComplete reports whether a snapshot is valid, and covers all that a key's history lacks. Only then does converting it help.
-func (c *Client) wouldComplete(ctx context.Context, stream, key string, snapshot *Snapshot) bool {
-	history, err := c.LoadAfter(ctx, stream, key, snapshot)
-	return err == nil && !history.isIncomplete()
-}
-
-// snapshotIn returns the version and basis of the snapshot in a page, if there is one. If its state is no S, misfit says why.
-func snapshotIn[S any](latest api.KeyPage) (_ *Snapshot, misfit error) {
-	var last storedSnapshot[json.RawMessage]
-	found := len(latest.Messages) > 0 && Decode(latest.Messages[0].Content, &last) == nil && last.Version > 0 && last.State != nil
-	if !found {
-		return nil, nil
-	}
-	return &Snapshot{Version: last.Version, Basis: last.Basis}, checkSnapshotFields[S](latest.Messages[0].Content)
+// wouldComplete reports whether the latest snapshot is valid, and covers all that the key's history lacks. Only then does converting it help.
+func (f *folding[S]) wouldComplete(ctx context.Context) bool {
+	history, err := f.client.LoadAfter(ctx, f.stream, f.key, f.latest)
+	return err == nil && f.config.checkComplete(history) == nil
 }
 
 // encodeSnapshot refuses a state that would come back different, such as one with unexported fields.
@@ -191,6 +240,9 @@ func encodeSnapshot[S any](s storedSnapshot[S]) (api.Message, error) {
 	var decoded storedSnapshot[S]
 	if err == nil && (Decode(api.Content{Payload: m.Payload}, &decoded) != nil || !reflect.DeepEqual(s, decoded)) {
 		err = errors.New("the state is not the same after encoding it as JSON")
+	}
+	if fields := fieldsOf(reflect.TypeFor[S]()); err == nil && fields != nil {
+		m.Headers, err = json.Marshal(snapshotHeaders{fields})
 	}
 	return m, err
 }

@@ -39,6 +39,7 @@ type job struct {
 
 	leat  *client.Client
 	cache *client.EntityCache[*account]
+	sums  *client.EntityCache[int]
 }
 
 type eventFields = map[string]any

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -23,6 +24,7 @@ type keyCall struct {
 	Expected, From int64
 	Others         map[string]int64
 	Snapshot       *client.Snapshot
+	AllowErased    bool
 	AllowTrimmed   bool
 	DedupID        string
 	Every          int
@@ -30,6 +32,30 @@ type keyCall struct {
 	Quietly        bool
 	NoClone        bool
 	Explain        bool
+	Times, Timeout int
+	Inner          *keyCall
+}
+
+func (c keyCall) config() client.UpdateConfig {
+	return client.UpdateConfig{Snapshot: c.Snapshot, AllowErased: c.AllowErased, AllowTrimmed: c.AllowTrimmed, DedupID: c.DedupID}
+}
+
+// add is an update with a cache that has snapshots.
+func (j *job) add(ctx context.Context, c keyCall, seen eventFields) (_ api.PublishResult, err error) {
+	if j.sums == nil {
+		snapshots := client.Snapshots[int]{Stream: j.Channel + ".snapshots", Every: 5, Fold: func(sum int, event api.StreamMessage) (int, error) {
+			var amount int
+			err := client.Decode(event.Content, &amount)
+			return sum + amount, err
+		}}
+		if j.sums, err = client.NewEntityCache(j.leat, client.EntityCacheConfig[int]{Snapshots: snapshots}); err != nil {
+			return api.PublishResult{}, err
+		}
+	}
+	return j.sums.Update(ctx, j.Channel, c.Key, c.config(), func(sum int) ([]api.Message, error) {
+		seen["state"] = sum
+		return c.Events, nil
+	})
 }
 
 // account is the state of the call "book".
@@ -57,7 +83,7 @@ func (j *job) book(ctx context.Context, c keyCall, seen eventFields) (_ api.Publ
 		}
 	}
 	var states [][]int
-	return j.cache.Update(ctx, j.Channel, c.Key, client.UpdateConfig{DedupID: c.DedupID}, func(a *account) ([]api.Message, error) {
+	return j.cache.Update(ctx, j.Channel, c.Key, c.config(), func(a *account) ([]api.Message, error) {
 		states = append(states, append([]int{}, a.amounts...))
 		seen["states"] = states
 		seen["last"] = a.last
@@ -95,7 +121,7 @@ func (j *job) spend(ctx context.Context, c keyCall, seen eventFields) (api.Publi
 		w.Card.Frozen = w.Card.Frozen || amount == 0
 		return w, err
 	}
-	return client.UpdateState(ctx, j.leat, j.Channel, c.Key, snapshots, client.UpdateConfig{}, func(w wallet) ([]api.Message, error) {
+	return client.UpdateState(ctx, j.leat, j.Channel, c.Key, snapshots, c.config(), func(w wallet) ([]api.Message, error) {
 		seen["state"] = w
 		seen["folded"] = folded
 		if w.Card.Frozen {
@@ -107,32 +133,50 @@ func (j *job) spend(ctx context.Context, c keyCall, seen eventFields) (api.Publi
 
 func (j *job) runKeyCalls(ctx context.Context) error {
 	for _, c := range j.Calls {
-		seen := eventFields{}
-		result, err := j.runKeyCall(ctx, c, seen)
-		if err != nil && c.Explain {
-			seen["text"] = err.Error()
+		var calls sync.WaitGroup
+		for range max(c.Times, 1) {
+			calls.Go(func() { j.reportKeyCall(ctx, c) })
 		}
-		switch {
-		case errors.As(err, new(*client.UnansweredError)):
-			seen["error"] = "uncertain"
-		case errors.Is(err, client.ErrHistoryTrimmed):
-			seen["error"] = "history_trimmed"
-		case err != nil:
-			seen["error"] = errorCode(err)
-		default:
-			versions := []int64{}
-			for _, m := range result.Messages {
-				versions = append(versions, m.Version)
-			}
-			seen["stored"] = versions
-		}
-		emit("called", eventFields{"seen": seen})
+		calls.Wait()
 	}
 	return nil
 }
 
+func (j *job) reportKeyCall(ctx context.Context, c keyCall) {
+	if c.Timeout > 0 {
+		var cancel func()
+		ctx, cancel = context.WithTimeout(ctx, time.Duration(c.Timeout)*time.Millisecond)
+		defer cancel()
+	}
+	seen := eventFields{}
+	result, err := j.runKeyCall(ctx, c, seen)
+	if err != nil && c.Explain {
+		seen["text"] = err.Error()
+	}
+	switch {
+	case errors.As(err, new(*client.UnansweredError)):
+		seen["error"] = "uncertain"
+	case errors.Is(err, client.ErrHistoryTrimmed):
+		seen["error"] = "history_trimmed"
+	case errors.Is(err, context.DeadlineExceeded):
+		seen["error"] = "timeout"
+	case err != nil:
+		seen["error"] = errorCode(err)
+	default:
+		versions := []int64{}
+		for _, m := range result.Messages {
+			versions = append(versions, m.Version)
+		}
+		seen["stored"] = versions
+	}
+	emit("called", eventFields{"seen": seen})
+}
+
 func (j *job) runKeyCall(ctx context.Context, c keyCall, seen eventFields) (api.PublishResult, error) {
 	decide := func(h client.KeyHistory) ([]api.Message, error) {
+		if c.Inner != nil && len(seen) == 0 {
+			j.reportKeyCall(ctx, *c.Inner)
+		}
 		events := []any{}
 		for _, m := range h.Messages {
 			var headers struct{ Type *string }
@@ -159,6 +203,8 @@ func (j *job) runKeyCall(ctx context.Context, c keyCall, seen eventFields) (api.
 		return j.leat.AppendIf(ctx, j.Channel, c.Key, c.Expected, c.Others, c.Events...)
 	case "book":
 		return j.book(ctx, c, seen)
+	case "add":
+		return j.add(ctx, c, seen)
 	case "spend":
 		return j.spend(ctx, c, seen)
 	case "fold":
@@ -170,14 +216,14 @@ func (j *job) runKeyCall(ctx context.Context, c keyCall, seen eventFields) (api.
 			folded++
 			return append(amounts, amount), err
 		}
-		return client.UpdateState(ctx, j.leat, j.Channel, c.Key, snapshots, client.UpdateConfig{}, func(amounts []int) ([]api.Message, error) {
+		return client.UpdateState(ctx, j.leat, j.Channel, c.Key, snapshots, c.config(), func(amounts []int) ([]api.Message, error) {
 			seen["state"] = append([]int{}, amounts...)
 			seen["folded"] = folded
 			clear(amounts) // must not reach the snapshot
 			return c.Events, nil
 		})
 	case "update":
-		config := client.UpdateConfig{Snapshot: c.Snapshot, AllowTrimmed: c.AllowTrimmed, DedupID: c.DedupID}
+		config := c.config()
 		if c.Snapshot != nil && !c.NoClone {
 			if state, ok := c.Snapshot.State.(map[string]any); ok {
 				config = config.WithClone(func(any) any { return maps.Clone(state) })

@@ -10,16 +10,23 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/api/internal/servertest"
+	"leat/api/server"
 )
 
 func withVersionedStreams(t *testing.T, names ...string) *client.Client {
 	t.Helper()
 	leat := setup(t)
+	declareVersioned(t, leat, names...)
+	return leat
+}
+
+func declareVersioned(t *testing.T, leat *client.Client, names ...string) {
+	t.Helper()
 	for _, name := range names {
 		_, err := leat.DeclareChannel(t.Context(), name, api.ChannelSpec{Kind: "stream", Policy: api.PolicyPatch{Versioned: new(true)}})
 		require.NoError(t, err)
 	}
-	return leat
 }
 
 func oneEvent(payload any) ([]api.Message, error) {
@@ -99,6 +106,67 @@ func TestUpdateStoresNoEventThatItsFoldRefuses(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, history.Messages, 3)
 	}
+}
+
+type plainCard struct {
+	Events int `json:"events"`
+}
+
+type freezableCard struct {
+	Events int  `json:"events"`
+	Frozen bool `json:"frozen,omitempty"`
+}
+
+// cardOf returns the state that an update gets, and how many events it has folded. It stores a snapshot after every event.
+func cardOf[S any](t *testing.T, leat *client.Client, key string, fold func(S) S) (card S, folded int, err error) {
+	t.Helper()
+	snapshots := client.Snapshots[S]{Stream: "states", Every: 1, Fold: func(card S, _ api.StreamMessage) (S, error) {
+		folded++
+		return fold(card), nil
+	}}
+	_, err = client.UpdateState(t.Context(), leat, "cards", key, snapshots, client.UpdateConfig{}, func(state S) ([]api.Message, error) {
+		card = state
+		return nil, nil
+	})
+	return card, folded, err
+}
+
+func TestUpdateNoticesANewFieldThatIsOmittedWhileZero(t *testing.T) {
+	t.Parallel()
+	broker := servertest.Start(t, server.Config{})
+	leat := connect(t, broker.URL)
+	declareVersioned(t, leat, "cards", "states")
+	republish := func(key string) { // as a conversion by hand does, which loses the list of fields
+		stored, err := leat.Load(t.Context(), "states", key)
+		require.NoError(t, err)
+		publishValue(t, leat, "states", key, stored.Messages[len(stored.Messages)-1].Payload)
+	}
+	freeze := func(c freezableCard) freezableCard { return freezableCard{c.Events + 1, true} }
+	expect := func(key string, want freezableCard, wantFolded int) {
+		card, folded, err := cardOf(t, leat, key, freeze)
+		require.NoError(t, err, key)
+		require.Equal(t, []any{want, wantFolded}, []any{card, folded}, key)
+	}
+	for _, key := range []string{"listed", "unlisted", "trimmed"} {
+		publishValue(t, leat, "cards", key, "frozen")
+		_, _, err := cardOf(t, leat, key, func(c plainCard) plainCard { return plainCard{c.Events + 1} })
+		require.NoError(t, err)
+	}
+	republish("unlisted")
+	for _, key := range []string{"listed", "unlisted"} {
+		expect(key, freezableCard{1, true}, 1)
+		expect(key, freezableCard{1, true}, 0)
+	}
+
+	publishValue(t, leat, "cards", "last", "opened")
+	_, err := leat.AlterChannel(t.Context(), "cards", api.ChannelPatch{Policy: api.PolicyPatch{Retention: api.RetentionPatch{Messages: new(int64(1))}}})
+	require.NoError(t, err)
+	broker.RunTask("streams")
+	_, _, err = cardOf(t, leat, "trimmed", freeze)
+	require.ErrorIs(t, err, client.ErrHistoryTrimmed)
+	require.ErrorContains(t, err, "(it lacks state.frozen). To convert")
+	republish("trimmed")
+	expect("trimmed", freezableCard{Events: 1}, 0)
 }
 
 func TestUpdateReplacesASnapshotOfAnotherType(t *testing.T) {

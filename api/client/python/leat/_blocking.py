@@ -119,6 +119,12 @@ class BlockingClient(AsyncClient):
         if self.closed.wait(at_most(seconds)):
             raise asyncio.CancelledError
 
+    def _new_event(self) -> Any:
+        return threading.Event()
+
+    async def _wait(self, event: Any, seconds: float) -> None:
+        event.wait(at_most(seconds))
+
     async def _until(self, end: float, call: Callable[[], Awaitable[T]]) -> T:
         before = deadline.set(end)
         try:

@@ -12,11 +12,12 @@ from datetime import UTC, datetime
 from typing import Any
 
 from leat._clones import require_clone
-from leat._history import History, is_incomplete
+from leat._history import History, Snapshot, is_trimmed, load_pages
 from leat._message import Message
 from leat._payload import is_json, parse
 from leat._snapshots import Snapshots, fold_new
-from leat._values import Duration, seconds
+from leat._transport import Transport
+from leat._values import Duration, Key, seconds
 from leat.types import Published
 
 LOADS_AFTER_CONFLICT = 2
@@ -41,8 +42,8 @@ class Entity:
 class EntityCache:
     """Remembers the states of keys, so that update can decide and append without loading first.
 
-    The broker refuses an append that rests on an outdated state, and update then loads the key. Threads may share a
-    cache.
+    The broker refuses an append that rests on an outdated state, and update then loads the events that it lacks.
+    Threads may share a cache.
     """
 
     def __init__(
@@ -61,7 +62,7 @@ class EntityCache:
         :param initial: the state before the first event, which clone copies for each key.
         :param snapshots: instead of fold and initial. Loads then start at the latest snapshot.
         :param max_keys: the most keys to remember. The least recently used one is forgotten first.
-        :param ttl: how long after its last load a key is loaded again.
+        :param ttl: how long a state is used until the key is loaded anew, from its snapshot or its first event.
         :param make_initial: returns a new state for a key, instead of initial.
         :param clone: returns a copy of a state that shares nothing that fold or decide changes, as copy.deepcopy does.
             It is required unless every state is a scalar, such as a number, a string or None.
@@ -91,40 +92,75 @@ class Caching:
 
     def __init__(self, cache: EntityCache, stream: str, key: str) -> None:
         self.cache, self.name = cache, (stream, key)
-        self.taken = cache._entities.pop(self.name, None)
-        """never goes back, because a thread may still be changing its state after the update was cancelled"""
+        self.known = cache._entities.pop(self.name, None)
+        """the latest entity whose state nothing has begun to change"""
+        self.resuming: Entity | None = None
+        """the one that resume goes on from. It never goes back, because a thread may still be changing its state after
+        the update was cancelled"""
         self.entity: Entity | None = None
         """the entry to put back"""
         self.state: Any = None
         """a copy of the one that decide has got"""
-        self.version = self.taken.history.version if self.taken else None
+        self.version = self.known.history.version if self.known else None
         """the last one that this process has seen"""
-        self.loads_due = self.taken.loads_due if self.taken else 0
+        self.loads_due = self.known.loads_due if self.known else 0
 
-    def remembered(self) -> History | None:
-        """Returns the history to decide on without a load, if there is one."""
-        entity, snapshots = self.taken, self.cache._snapshots
-        if not entity or entity.loads_due or entity.expires < time.monotonic():
+    def _usable(self) -> Entity | None:
+        """Returns the known entity, unless it has expired or a snapshot is due."""
+        known, snapshots = self.known, self.cache._snapshots
+        if not known or known.expires < time.monotonic():
             return None
-        return None if snapshots and entity.unsaved >= snapshots.every else entity.history
+        return None if snapshots and known.unsaved >= snapshots.every else known
 
-    def resume(self, remembered: History) -> History:
-        """Returns the remembered history as decide gets it."""
-        assert self.taken
-        return self._keep(self.taken, self._fold(remembered, remembered.state))
+    def remembered(self, allow_erased: bool) -> History | None:
+        """Returns the history to decide on without a load, if there is one."""
+        known = self._usable()
+        if not known or known.loads_due or (known.history.partly_erased and not allow_erased):
+            return None
+        self.known, self.resuming = None, known
+        return known.history
+
+    async def catch_up(self, client: Transport, dedup_id: Key | None) -> tuple[History, list[Published]] | None:
+        """Loads the events that the known entity lacks. The broker checks it as it checks a snapshot.
+
+        Returns None if the key has to be loaded anew. Otherwise the history is one for resume if resuming is set, or
+        else the key's whole history.
+        """
+        self.entity = self.resuming = None
+        if not (known := self._usable()):
+            return None
+        before, snapshots = known.history, self.cache._snapshots
+        until_snapshot = snapshots.every - known.unsaved if snapshots else None
+        start = Snapshot(before.version, None, before.basis)
+        new, appended = await load_pages(client, *self.name, 1, start, dedup_id, until_snapshot)
+        self.known = None
+        if appended or not (new.snapshot or snapshots):
+            return new, appended
+        if not continues(before, new) or len(new.messages) == until_snapshot:
+            return None
+        self._note_load(new)
+        self.resuming = replace(known, loads_due=self.loads_due, unsaved=known.unsaved + len(new.messages))
+        events = before.messages + new.messages
+        return replace(new, state=before.state, messages=events, gaps=before.gaps, partly_erased=before.partly_erased), []
+
+    def resume(self, history: History) -> History:
+        """Returns a history from remembered or catch_up as decide gets it."""
+        assert self.resuming
+        return self._keep(self.resuming, self._fold(history, history.state))
 
     def load(self, history: History) -> History:
         """Returns a loaded history as decide gets it. With snapshots, it has its state already."""
         cache, snapshots = self.cache, self.cache._snapshots
-        concurrent = cache._entities.get(self.name)
-        if self.version in (None, history.version) or (concurrent and concurrent.history.version == history.version):
-            self.loads_due = max(self.loads_due - 1, 0)
-        else:
-            self.loads_due = LOADS_AFTER_CONFLICT
-        self.version, self.entity = history.version, None
+        self._note_load(history)
+        self.known = None
         unsaved = len(history.messages) if snapshots and len(history.messages) < snapshots.every else 0
         entity = Entity(history, time.monotonic() + cache._ttl, self.loads_due, unsaved)
         return self._keep(entity, history if snapshots else self._fold(history, self._initial()))
+
+    def _note_load(self, history: History) -> None:
+        unchanged = self.version in (None, history.version)
+        self.loads_due = max(self.loads_due - 1, 0) if unchanged else LOADS_AFTER_CONFLICT
+        self.version = history.version
 
     def fold_new(self, events: Iterable[Message]) -> None:
         """Raises unless the cache could go on from the state that decide has got, with the events that it has returned."""
@@ -141,12 +177,12 @@ class Caching:
         return replace(history, state=state)
 
     def _keep(self, entity: Entity, history: History) -> History:
-        """Keeps a copy that decide cannot change. Later updates have to load an incomplete history again."""
+        """Keeps a copy that decide cannot change. Later updates have to load a trimmed history again."""
         history = replace(history, messages=[], snapshot=None)
         self.state = self.cache._copy(history.state)
-        if history.basis and not is_incomplete(history):
+        if history.basis and not is_trimmed(history):
             kept = replace(history, state=self.state, gaps=[gap.copy() for gap in history.gaps], messages=[])
-            self.entity = replace(entity, history=kept)
+            self.known = self.entity = replace(entity, history=kept)
         return history
 
     def appended(self, stored: list[Published], request: bytes, log_id: str) -> None:
@@ -169,6 +205,16 @@ class Caching:
                 if len(entities) <= self.cache._max_keys and next(iter(entities.values())).expires > now:
                     return
                 entities.popitem(last=False)
+
+
+def continues(before: History, new: History) -> bool:
+    """Returns whether a history has all the events after a cached one, and none before them has changed.
+
+    The broker only counts a key's erased events, so that is certain if the basis is the same, or if the key has never
+    lost an event.
+    """
+    complete = new.snapshot is not None and new.version == before.version + len(new.messages)
+    return complete and (new.basis == before.basis or (new.first == 1 and not new.partly_erased))
 
 
 def provisional_results(version: int, count: int) -> list[dict[str, Any]]:

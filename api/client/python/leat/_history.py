@@ -8,6 +8,7 @@ from datetime import date, time, timedelta
 from enum import Enum
 from typing import Any
 
+from leat._errors import Error
 from leat._message import Message, read
 from leat._payload import PayloadError, dumps
 from leat._transport import Transport
@@ -58,9 +59,20 @@ class History:
     """whether some events of the key were erased. A key that was erased whole begins anew"""
 
 
-def is_incomplete(history: History) -> bool:
-    """Returns whether retention or an erasure has removed events on which the key's state depends."""
-    return history.partly_erased or any(gap["cause"] == "retention" for gap in history.gaps)
+def is_trimmed(history: History) -> bool:
+    """Returns whether retention has removed events on which the key's state depends."""
+    return any(gap["cause"] == "retention" for gap in history.gaps)
+
+
+def refusal_of(history: History, stream: str, key: str, allow_erased: bool) -> Error | None:
+    """Returns the error for an update of a history that lacks events."""
+    lacks = f"has removed a part of the history of {key} in {stream}"
+    if is_trimmed(history):
+        return Error("history_trimmed", f"retention {lacks}")
+    if history.partly_erased and not allow_erased:
+        advice = "If the decision does not need the erased events, pass allow_erased=True"
+        return Error("history_trimmed", f"an erasure {lacks}. {advice}")
+    return None
 
 
 def key_of(key: object) -> str:
@@ -112,16 +124,19 @@ async def load_pages(
     version: int,
     snapshot: Snapshot | None = None,
     dedup_id: Key | None = None,
+    one_page_of: int | None = None,
 ) -> tuple[History, list[Published]]:
     """Joins the pages of a key from a version on, or those after a snapshot.
 
     It stops at a page that reports the append with the dedup id, and returns the result of that too.
+
+    :param one_page_of: stops after the first page, which has at most so many messages.
     """
     messages: list[Message] = []
     gaps: list[KeyGap] = []
-    start = version
+    start, limit = version, min(one_page_of or 1000, 1000)
     while True:
-        query = {"name": stream, "routingKey": key, "limit": 1000, "dedupId": f"{dedup_id}" if dedup_id else None}
+        query = {"name": stream, "routingKey": key, "limit": limit, "dedupId": f"{dedup_id}" if dedup_id else None}
         if snapshot and start == version:
             query |= {"snapshot": snapshot.version, "basis": snapshot.basis}
         else:
@@ -136,7 +151,7 @@ async def load_pages(
         gaps += page.get("gaps") or ()
         erased |= page.get("partlyErased", False)
         messages += (read_event(fields, client._log) for fields in page["messages"])
-        if "next" not in page or "appended" in page:
+        if "next" not in page or "appended" in page or one_page_of:
             before_gap = page.get("beforeGap", False)
             history = History(page["version"], first, messages, gaps, valid, basis, None, before_gap, erased)
             return history, list(page.get("appended") or ())

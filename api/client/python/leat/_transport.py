@@ -15,11 +15,13 @@ from functools import cache, cached_property, partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote, urlencode
+from weakref import WeakValueDictionary
 
 from leat._errors import Error, Expired
 from leat._http import Request, Response, Route, Stale, cut_off, redirected, unexpected
 from leat._payload import dumps, parse
 from leat._threads import in_thread
+from leat._turns import Line
 from leat._values import jsonable
 
 if TYPE_CHECKING:
@@ -51,6 +53,8 @@ class Transport:
         self._auto_cause = auto_cause
         self._log = ""
         """the log ID in the latest response"""
+        self._lines: WeakValueDictionary[tuple[str, str], Line] = WeakValueDictionary()
+        """by stream and key: the updates that are under way"""
 
     async def close(self) -> None:
         """Closes the connections."""
@@ -72,6 +76,15 @@ class Transport:
 
     async def _sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
+
+    def _new_event(self) -> Any:
+        return asyncio.Event()
+
+    async def _wait(self, event: Any, seconds: float) -> None:
+        """Waits for an event from _new_event, for at most so long."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await event.wait()
 
     async def _until(self, end: float, call: Callable[[], Awaitable[T]]) -> T:
         """Makes a call, and raises Expired at the monotonic time end."""

@@ -12,7 +12,7 @@ from leat._clones import isolated, require_clone
 from leat._decoders import Decoder, decoding
 from leat._entities import Caching, EntityCache, events_in, provisional_results
 from leat._errors import Error, Nack
-from leat._history import EventData, Snapshot, decode_event, is_incomplete, key_of, load_after, load_from
+from leat._history import EventData, Snapshot, decode_event, key_of, load_after, load_from, refusal_of
 from leat._history import History as History
 from leat._message import Message, dumps, pauses
 from leat._payload import PayloadError, encode
@@ -21,6 +21,7 @@ from leat._snapshots import Folding, Snapshots
 from leat._time_limit import TimeLimit
 from leat._tracing import current_span, with_trace
 from leat._transport import Transport, log_header
+from leat._turns import Line
 from leat._values import Duration, Key, duration, seconds, used
 from leat.types import Point, PointOutcome, Published, Transaction, TransactionResult
 
@@ -218,6 +219,7 @@ class EventStore(Transport):
         *,
         snapshots: Snapshots | None = None,
         snapshot: Snapshot | None = None,
+        allow_erased: bool = False,
         allow_trimmed: bool = False,
         dedup_id: Key | None = None,
         caused_by: Causes | None = None,
@@ -229,7 +231,8 @@ class EventStore(Transport):
         """Loads a key and appends the payloads that decide returns.
 
         It starts over if another append, an erasure or a restore has changed the key meanwhile. Calling it again is safe
-        after any Error that is retryable.
+        after any Error that is retryable. The updates of one key in one client take turns, so that they do not conflict
+        with each other.
 
         :param decide: an async function, or a plain one. It must have no side effects. Client calls a plain one in the
             caller's thread, and AsyncClient in another.
@@ -237,8 +240,9 @@ class EventStore(Transport):
             latest snapshot, and stores new snapshots. If it cannot, it logs that, and the update still succeeds.
         :param snapshot: one that you keep yourself, instead of snapshots; see load. Each call of decide gets a
             copy of its state, which clone makes.
-        :param allow_trimmed: decide also if retention or an erasure has removed a part of the history. Otherwise that
-            raises history_trimmed.
+        :param allow_erased: decide also if some of the key's events were erased. Otherwise that raises history_trimmed,
+            as it still does if retention has removed events that no snapshot covers.
+        :param allow_trimmed: decide on whatever retention and erasures have left of the history.
         :param dedup_id: names the command, so that it is stored once while the stream keeps its events. Repeating
             it returns the first result, marked as duplicate, without calling decide, except on a cached state.
         :param caused_by: see publish.
@@ -247,8 +251,8 @@ class EventStore(Transport):
         :param decode: as in load. If it or the fold refuses a new event, update stores nothing, and raises PayloadError.
         :param clone: returns a copy of the state in snapshot that shares nothing that decide changes, as copy.deepcopy
             does. It is required unless the state is a scalar, such as a number, a string or None.
-        :param timeout: as in publish, for all loads, decisions and appends together. Client does not interrupt decide,
-            but appends nothing once the time is over.
+        :param timeout: as in publish, for the wait for a turn and all loads, decisions and appends together. Client
+            does not interrupt decide, but appends nothing once the time is over.
         """
         limit = TimeLimit(self, timeout, idempotent=bool(dedup_id))
         if clone and (cache or snapshots):
@@ -261,11 +265,27 @@ class EventStore(Transport):
         require_clone(snapshot.state if snapshot else None, clone, "update")
         key, decoded = key_of(key), decoding_history(decode)
         folding = Folding(self, snapshots, key) if snapshots else None
-        caching = Caching(cache, stream, key) if cache else None
+        allow_erased = allow_erased or allow_trimmed
+        caching: Caching | None = None
+        start = [] if folding else [snapshot]  # the snapshot that loads start from, once it has been read
 
-        def decide_on_loaded(history: History) -> Any:
-            history = folding.fold(decoded(history)) if folding else isolated(decoded(history), clone)
-            return decide(caching.load(history) if caching else history)
+        async def load() -> tuple[History, list[Published]]:
+            if caching and (loaded := await caching.catch_up(self, dedup_id)):
+                return loaded
+            if folding and not start:
+                start.append(await folding.load())
+            return await load_after(self, stream, key, start[0], dedup_id)
+
+        async def decide_on_loaded(history: History) -> Any:
+            if not allow_trimmed and (refusal := refusal_of(history, stream, key, allow_erased)):
+                raise refusal
+            return await self._decide(lambda: decide(with_state(decoded(history))))
+
+        def with_state(history: History) -> History:
+            if caching and caching.resuming:
+                return caching.resume(history)
+            history = folding.fold(history) if folding else isolated(history, clone)
+            return caching.load(history) if caching else history
 
         async def append(version: int, basis: str | None, payloads: Sequence[Any]) -> list[Published]:
             events = [event_of(payload) for payload in payloads]
@@ -284,27 +304,28 @@ class EventStore(Transport):
             return stored
 
         async def decide_and_append() -> list[Published]:
-            if caching and (remembered := caching.remembered()):
-                stored = await self._try_remembered(remembered, lambda: decide(caching.resume(decoded(remembered))), append)
+            if caching and (remembered := caching.remembered(allow_erased)):
+                stored = await self._try_remembered(remembered, lambda: decide(with_state(decoded(remembered))), append)
                 if stored and not (dedup_id and stored[0]["duplicate"]):  # the first call may have stored more events
                     return stored
-                caching.entity = None
-            start = await retry_until_known(self, folding.load, []) if folding else snapshot
-            return await self._load_and_append(stream, key, decide_on_loaded, append, start, allow_trimmed, dedup_id)
+            return await self._load_and_append(load, decide_on_loaded, append, dedup_id)
 
-        try:
-            stored = await limit.run(decide_and_append)
-        except Exception as error:
-            if folding and folding.misfit:
-                await folding.advise(error, stream, limit)
-                await folding.store(limit)  # or an entity that refuses everything would be replayed for ever
-            raise
-        finally:
-            if caching:
-                caching.close()
-        if folding:
-            await folding.store(limit)
-        return stored
+        with self._lines.setdefault((stream, key), Line()).joined(self) as await_turn:
+            await limit.run(await_turn)
+            caching = Caching(cache, stream, key) if cache else None
+            try:
+                stored = await limit.run(decide_and_append)
+            except Exception as error:
+                if folding and folding.misfit:
+                    await folding.advise(error, stream, allow_erased, limit)
+                    await folding.store(limit)  # or an entity that refuses everything would be replayed for ever
+                raise
+            finally:
+                if caching:
+                    caching.close()
+            if folding:
+                await folding.store(limit)
+            return stored
 
     async def _try_remembered(self, history: History, decide: Callable[[], Any], append: Append) -> list[Published]:
         """Appends a decision on a cached state. Returns nothing if the key has to be loaded first."""
@@ -325,28 +346,20 @@ class EventStore(Transport):
 
     async def _load_and_append(
         self,
-        stream: str,
-        key: str,
-        decide: Callable[[History], Any],
+        load: Callable[[], Awaitable[tuple[History, list[Published]]]],
+        decide: Callable[[History], Awaitable[Any]],
         append: Append,
-        snapshot: Snapshot | None,
-        allow_trimmed: bool,
         dedup_id: Key | None,
     ) -> list[Published]:
         backoff = pauses(0.002, 0.2)
         conflict: Error | None = None
         while True:
-            history, appended = await retry_until_known(
-                self, lambda: load_after(self, stream, key, snapshot, dedup_id), []
-            )
+            history, appended = await retry_until_known(self, load, [])
             if appended:
                 return appended
             if conflict:
                 raise conflict
-            if not allow_trimmed and is_incomplete(history):
-                cause = "an erasure" if history.partly_erased else "retention"
-                raise Error("history_trimmed", f"{cause} has removed a part of the history of {key} in {stream}")
-            payloads = await self._decide(partial(decide, history))
+            payloads = await decide(history)
             if not isinstance(payloads, list | tuple):
                 raise TypeError("decide must return a list of payloads")
             if not payloads:

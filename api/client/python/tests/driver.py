@@ -361,6 +361,15 @@ CACHE = leat.EntityCache(
     max_keys=LIMITS.get("maxKeys", 10),
     ttl=LIMITS.get("ttl", 300_000) / 1000,
 )
+SUMS = leat.EntityCache(
+    snapshots=leat.Snapshots(channel + ".snapshots", every=5, initial=0, fold=lambda total, event: total + event.payload)
+)
+
+
+def options_of(given: dict[str, Any]) -> dict[str, Any]:
+    """Returns the options of a call that every kind of update takes."""
+    allowed = {"allow_erased": given.get("allowErased", False), "allow_trimmed": given.get("allowTrimmed", False)}
+    return allowed | {"dedup_id": given.get("dedupId"), "timeout": given.get("timeout", 0) / 1000 or None}
 
 
 @dataclasses.dataclass
@@ -395,15 +404,18 @@ async def spend(given: dict[str, Any], events: list[leat.EventData], seen: dict[
 
     form: Any = {"make_initial": Wallet, "decode": Wallet} if SYNC else {"initial": dataclasses.asdict(Wallet())}
     snapshots = leat.Snapshots(channel + ".snapshots", fold=fold, **form)
-    return await call("update", channel, given["key"], decide, snapshots=snapshots)
+    return await call("update", channel, given["key"], decide, snapshots=snapshots, **options_of(given))
 
 
 async def call_key(given: dict[str, Any]) -> None:
     """See test_event_sourcing.py."""
     seen: dict[str, object] = {}
     key, events = given["key"], [leat.EventData(**event) for event in given.get("events", [])]
+    options, loop = options_of(given), asyncio.get_running_loop()
 
     def decide(history: leat.History) -> list[leat.EventData]:
+        if "inner" in given and not seen:
+            asyncio.run_coroutine_threadsafe(call_key(given["inner"]), loop).result()
         seen.update(version=history.version, first=history.first, gaps=history.gaps)
         seen["events"] = [[m.version, m.payload, m.headers.get("type")] for m in history.messages]
         seen["state"] = history.snapshot and history.snapshot.state
@@ -432,7 +444,14 @@ async def call_key(given: dict[str, Any]) -> None:
                 raise leat.Error("overdrawn", "")
 
             cache = leat.EntityCache(fold=fold_account, initial={}) if given.get("noClone") else CACHE
-            stored = await call("update", channel, key, book, cache=cache, dedup_id=given.get("dedupId"))
+            stored = await call("update", channel, key, book, cache=cache, **options)
+        elif given["method"] == "add":
+
+            def add(history: leat.History) -> list[leat.EventData]:
+                seen["state"] = history.state
+                return events
+
+            stored = await call("update", channel, key, add, cache=SUMS, **options)
         elif given["method"] == "spend":
             stored = await spend(given, events, seen)
         elif given["method"] == "fold":
@@ -449,10 +468,9 @@ async def call_key(given: dict[str, Any]) -> None:
                 return events
 
             snapshots = leat.Snapshots(channel + ".snapshots", every=given["every"], initial=INITIAL, fold=fold)
-            stored = await call("update", channel, key, decide_on_state, snapshots=snapshots)
+            stored = await call("update", channel, key, decide_on_state, snapshots=snapshots, **options)
         elif given["method"] == "update":
             snapshot = leat.Snapshot(**given["snapshot"]) if "snapshot" in given else None
-            options = {"allow_trimmed": given.get("allowTrimmed", False), "dedup_id": given.get("dedupId")}
             if snapshot and isinstance(snapshot.state, dict) and not given.get("noClone"):
                 options["clone"] = dict.copy
             stored = await call("update", channel, key, decide, snapshot=snapshot, **options)
@@ -539,7 +557,7 @@ async def main() -> None:
             await driver_transactions.run(SYNC, job, client, say)
         case "keys":
             for given in job["calls"]:
-                await call_key(given)
+                await asyncio.gather(*(call_key(given) for _ in range(given.get("times", 1))))
         case "calls":
             for given in job["steps"]:
                 await step(**given)

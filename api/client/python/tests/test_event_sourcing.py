@@ -2,13 +2,15 @@
 
 The job "keys" makes calls of append, update and load, one after another. For each, the driver says the history that it
 has seen, and the versions that were stored or the error. The decision of an update is the "events" of its call. With
-"explain", the driver also says the error's text.
+"explain", the driver also says the error's text. A call is made "times" times at once, and the first decision of an update
+makes its "inner" call.
 """
 
 from __future__ import annotations
 
 import json
 import time
+import uuid
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
@@ -59,7 +61,8 @@ def proxy(broker: Broker, serve: Callable[[str, Forward], tuple[int, Any] | None
 
 
 def calls(s: Stage, *made: dict[str, Any], **options: object) -> list[Any]:
-    return s.start("keys", calls=made, **options).says(len(made), "called", "seen")
+    count = sum(call.get("times", 1) + ("inner" in call) for call in made)
+    return s.start("keys", calls=made, **options).says(count, "called", "seen")
 
 
 def erase(s: Stage, message: Any) -> None:
@@ -270,6 +273,25 @@ def a_partly_erased_history_is_not_decided_on(s: Stage) -> None:
     assert [call["error"] for call in calls(s, update, fold)] == ["history_trimmed"] * 2
 
 
+def snapshots_go_on_after_an_erasure(s: Stage) -> None:
+    def fold(key: str, **options: object) -> dict[str, Any]:
+        return {"method": "fold", "key": key, "every": 2, "events": [{"payload": 10}], **options}
+
+    s.declare("stream", versioned=True)
+    s.api.declare(s.channel + ".snapshots", kind="stream", policy={"versioned": True})
+    for key in "ann", "bob", "eve":
+        erase(s, s.api.append(s.channel, key, 10, 0, 10, expected_version=0)[1])
+    allowed = [fold("ann", allowErased=True), fold("bob", allowTrimmed=True)]
+    *_, refused = calls(s, *allowed, fold("ann", explain=True))
+    assert refused["error"] == "history_trimmed" and "allowerased" in refused["text"].lower().replace("_", "")
+
+    s.call("PATCH", "channels/{name}", {"policy": {"retention": {"messages": 2}}})
+    eventually(lambda: s.api.load(s.channel, "eve").first == 4)
+    ann, bob, eve = calls(s, *allowed, fold("eve", allowErased=True, explain=True))
+    assert ann["state"] == bob["state"] == [10] * 3
+    assert eve["error"] == "history_trimmed" and "allow" not in eve["text"].lower()
+
+
 def a_snapshot_from_before_an_erasure_is_not_stored(s: Stage) -> None:
     def erase_first(request: str, forward: Forward) -> tuple[int, Any]:
         if request.startswith("POST") and ".snapshots" in request:
@@ -305,17 +327,24 @@ def book(amount: int, key: str = "ann", **more: object) -> dict[str, Any]:
 
 
 def cached(
-    s: Stage, *made: dict[str, Any], before: Mapping[int, Callable[[], object]] | None = None, **options: object
+    s: Stage,
+    *made: dict[str, Any],
+    before: Mapping[int, Callable[[], object]] | None = None,
+    loaded: list[int] | None = None,
+    **options: object,
 ) -> tuple[list[Any], str]:
     """Returns what the calls have seen, and their requests: L for a load, A for an append and x for a refused one.
 
     :param before: by the index of a request, what happens just before it.
+    :param loaded: gets the number of messages that each load has returned.
     """
 
     def serve(request: str, forward: Forward) -> tuple[int, Any]:
         (before or {}).get(len(requests), lambda: None)()
         response = forward()
         requests.append("L" if request.startswith("GET") else "A" if response[0] < 400 else "x")
+        if requests[-1] == "L" and loaded is not None:
+            loaded.append(len(response[1]["messages"]))
         return response
 
     requests: list[str] = []
@@ -362,6 +391,87 @@ def a_shared_key_is_loaded_first(s: Stage) -> None:
     s.declare("stream", versioned=True)
     _, requests = cached(s, *[book(1)] * 6, before={2: rival, 5: rival})
     assert requests == "LA xLA LA LA LA A".replace(" ", "")
+
+
+def an_outdated_cache_loads_only_what_it_lacks(s: Stage) -> None:
+    def rival() -> None:
+        s.api.publish(s.channel, 7, key="ann")
+
+    def erase_elsewhere() -> None:
+        erase(s, s.api.append(s.channel, "bob", 1, expected_version=0)[0])
+
+    s.declare("stream", versioned=True)
+    s.api.append(s.channel, "ann", *[0] * 20, expected_version=0)
+    loaded, changes = list[int](), {2: rival, 4: rival, 7: erase_elsewhere}
+    seen, requests = cached(s, book(1), book(2), book(3), book(4), before=changes, loaded=loaded)
+    assert (requests, loaded) == ("LA xLxLA LA LA".replace(" ", ""), [20, 1, 1, 0, 0])
+    assert [state[20:] for state in seen[1]["states"]] == [[1], [1, 7], [1, 7, 7]]
+    assert seen[3]["states"] == [[0] * 20 + [1, 7, 7, 2, 3]]
+
+
+def a_cache_that_is_far_behind_starts_from_a_snapshot(s: Stage) -> None:
+    def rival(events: int, snapshot: bool = False) -> None:
+        s.api.append(s.channel, "ann", *[1] * events, expected_version=s.api.load(s.channel, "ann").version)
+        if snapshot:
+            store_snapshot(s, "ann", s.api.load(s.channel, "ann").version)
+
+    s.declare("stream", versioned=True)
+    s.api.declare(s.channel + ".snapshots", kind="stream", policy={"versioned": True})
+    add = {"method": "add", "key": "ann", "events": [{"payload": 1}]}  # with a snapshot every 5 events
+    loaded, changes = list[int](), {3: lambda: rival(1), 6: lambda: rival(50, snapshot=True), 10: lambda: rival(4)}
+    seen, requests = cached(s, *[add] * 4, before=changes, loaded=loaded)
+    assert [call["state"] for call in seen] == [0, 2, 53, 58]
+    assert (requests, loaded) == ("LLA xLA LLLA LLLAA".replace(" ", ""), [0, 0, 1, 2, 1, 0, 4, 1, 5])
+    assert s.api.load(s.channel + ".snapshots", "ann").messages[-1].payload["state"] == 58
+
+
+def a_cache_notices_the_erasure_of_a_trimmed_event(s: Stage) -> None:
+    def trim_and_erase() -> None:
+        s.call("PATCH", "channels/{name}", {"policy": {"retention": {"messages": 1}}})
+        eventually(lambda: s.api.load(s.channel, "ann").first == 2)
+        erase(s, first)
+
+    s.declare("stream", versioned=True)
+    [first] = s.api.append(s.channel, "ann", 100, expected_version=0)
+    seen, _ = cached(s, book(1), book(-70), before={2: trim_and_erase})
+    assert seen[1]["error"] == "history_trimmed" and s.api.load(s.channel, "ann").version == 2
+
+
+def a_partly_erased_key_is_cached_for_those_who_allow_it(s: Stage) -> None:
+    s.declare("stream", versioned=True)
+    first, second, _ = s.api.append(s.channel, "ann", 10, 20, 30, expected_version=0)
+    erase(s, second)
+    allowed = book(1, allowErased=True)
+    seen, requests = cached(s, allowed, allowed, allowed, book(1), before={3: lambda: erase(s, first)})
+    assert requests == "LA A xLA L".replace(" ", "")
+    assert [call["states"][-1] for call in seen[:3]] == [[10, 30], [10, 30, 1], [30, 1, 1]]
+    assert seen[3] == {"error": "history_trimmed"}
+
+
+def updates_of_one_key_take_turns(s: Stage) -> None:
+    def requests_of(call: dict[str, Any]) -> str:
+        call = call | {"key": uuid.uuid4().hex}
+        seen, requests = cached(s, call, call | {"times": 8})
+        assert sorted(version for each in seen for version in each["stored"]) == [*range(1, 10)]
+        return requests
+
+    # On a busy machine, a turn may take more than a second, after which the others rightly go on.
+    s.declare("stream", versioned=True)
+    eventually(lambda: requests_of({"method": "update", "events": [DEPOSIT]}) == "LA" * 9)
+    eventually(lambda: requests_of(book(1)) == "LA" + "A" * 8)
+
+
+def an_update_inside_a_decision_waits_only_for_its_key_and_not_for_ever(s: Stage) -> None:
+    def nest(outer: str, inner: str, **options: object) -> tuple[list[Any], str]:
+        update, run = {"method": "update", "events": [DEPOSIT]}, uuid.uuid4().hex
+        seen, requests = cached(s, update | {"key": outer + run, "inner": update | {"key": inner + run, **options}})
+        return [call.get("stored") or call["error"] for call in seen], requests
+
+    s.declare("stream", versioned=True)
+    assert nest("ann", "ann") == ([[1], [2]], "L LA xLA".replace(" ", ""))
+    # On a busy machine, the outer turn or the inner call may take too long for these.
+    eventually(lambda: nest("ann", "ann", timeout=50) == (["timeout", [1]], "LA"))
+    eventually(lambda: nest("ann", "bob", timeout=500) == ([[1], [1]], "LLAA"))
 
 
 def a_cache_forgets(s: Stage) -> None:
@@ -424,7 +534,8 @@ def a_snapshot_of_another_type_is_replaced(s: Stage) -> None:
         store_snapshot(s, key, *snapshot)
     seen = calls(s, *(spend(key, -1) for key in [*snapshots] * 2))
     assert [(call["state"], call["error"]) for call in seen] == [(frozen, "frozen")] * 10
-    assert [call["folded"] for call in seen] == [0, 2, 2, 2, 2] + [0] * 5
+    healthy = 2 if s.client == "go" else 0  # Go also replaces a snapshot that does not list the fields of a Go type
+    assert [call["folded"] for call in seen] == [healthy, 2, 2, 2, 2] + [0] * 5
 
 
 def a_snapshot_whose_events_are_gone_can_be_converted(s: Stage) -> None:
@@ -485,12 +596,19 @@ SCENARIOS = [
     an_update_keeps_its_own_snapshots,
     an_update_notices_an_erasure_after_its_load,
     a_partly_erased_history_is_not_decided_on,
+    snapshots_go_on_after_an_erasure,
     a_snapshot_from_before_an_erasure_is_not_stored,
     each_attempt_gets_the_saved_state,
     a_cache_saves_the_loads,
     a_cached_refusal_is_checked,
     a_cache_notices_a_changed_history,
     a_shared_key_is_loaded_first,
+    an_outdated_cache_loads_only_what_it_lacks,
+    a_cache_that_is_far_behind_starts_from_a_snapshot,
+    a_cache_notices_the_erasure_of_a_trimmed_event,
+    a_partly_erased_key_is_cached_for_those_who_allow_it,
+    updates_of_one_key_take_turns,
+    an_update_inside_a_decision_waits_only_for_its_key_and_not_for_ever,
     a_cache_forgets,
     a_repeated_update_with_a_cache_returns_its_first_result,
     a_state_that_can_change_needs_a_clone_function,
@@ -501,8 +619,12 @@ SCENARIOS = [
     a_replacement_survives_a_lost_response,
 ]
 
-# These store a snapshot and then erase. The broker refuses all snapshots during an erasure, so the clients take turns.
-IN_TURN = [an_update_keeps_its_own_snapshots, no_conversion_is_advised_after_an_erasure]
+# These store a snapshot and also erase. The broker refuses all snapshots during an erasure, so the clients take turns.
+IN_TURN = [
+    an_update_keeps_its_own_snapshots,
+    snapshots_go_on_after_an_erasure,
+    no_conversion_is_advised_after_an_erasure,
+]
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)

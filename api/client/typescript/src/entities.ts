@@ -2,11 +2,11 @@
 
 import { requireClone } from './clone.js'
 import { milliseconds } from './duration.js'
-import { type History, isIncomplete } from './history.js'
+import { type History, type HistoryAfter, isTrimmed, type Loaded, loadFrom } from './history.js'
 import { parseMessages } from './json.js'
 import { isJson, received } from './payload.js'
 import { foldNew, type Snapshots } from './snapshots.js'
-import type { Transport } from './transport.js'
+import type { Sender, Transport } from './transport.js'
 import type { Published, Schemas } from './types.js'
 
 /** How an EntityCache derives states, and how many it keeps for how long. */
@@ -26,7 +26,7 @@ export interface EntityCacheOptions<T = unknown, S = unknown> {
   snapshots?: Snapshots<T, S>
   /** The most keys to remember. The least recently used one is forgotten first. Default: 10000. */
   maxKeys?: number
-  /** How long after its last load a key is loaded again. Default: '5m'. */
+  /** How long a state is used until the key is loaded anew, from its snapshot or its first event. Default: '5m'. */
   ttl?: string
 }
 
@@ -48,7 +48,7 @@ export interface Entity<T, S> {
 
 /**
  * Remembers the states of keys, so that update can decide and append without loading first. The broker refuses an append that
- * rests on an outdated state, and update then loads the key.
+ * rests on an outdated state, and update then loads the events that it lacks.
  */
 export class EntityCache<T = unknown, S = unknown> {
   /** @internal The least recently used first. */
@@ -74,7 +74,12 @@ export class EntityCache<T = unknown, S = unknown> {
 
 /** @internal The cache's part in one update. It takes the key's entry out, so that no other update sees it change. */
 export class Caching<T, S> {
-  entity?: Entity<T, S>
+  /** The entity that resume goes on from. */
+  resuming?: Entity<T, S>
+  /** The latest entity whose state nothing has begun to change. */
+  private known?: Entity<T, S>
+  /** The entry to put back. */
+  private entity?: Entity<T, S>
   /** A copy of the state that decide has got. */
   private state?: S
   private readonly name: string
@@ -85,14 +90,14 @@ export class Caching<T, S> {
   constructor(
     private readonly client: Transport,
     private readonly cache: EntityCache<T, S>,
-    stream: string,
-    key: string,
+    private readonly stream: string,
+    private readonly key: string,
   ) {
     this.name = JSON.stringify([stream, String(key)])
-    this.entity = cache.entities.get(this.name)
+    this.known = cache.entities.get(this.name)
     cache.entities.delete(this.name)
-    this.version = this.entity?.history.version
-    this.loadsDue = this.entity?.loadsDue ?? 0
+    this.version = this.known?.history.version
+    this.loadsDue = this.known?.loadsDue ?? 0
   }
 
   /** The number of events after which a snapshot is due. */
@@ -101,28 +106,69 @@ export class Caching<T, S> {
     return snapshots ? (snapshots.every ?? 100) : Number.POSITIVE_INFINITY
   }
 
-  /** Returns the entity to decide on without a load, if there is one. */
-  take(): Entity<T, S> | undefined {
-    const { entity } = this
-    this.entity = undefined
-    return entity?.loadsDue === 0 && entity.expires > performance.now() && entity.unsaved < this.every ? entity : undefined
+  /** The known entity, unless it has expired or a snapshot is due. */
+  private get usable(): Entity<T, S> | undefined {
+    const { known } = this
+    return known && known.expires > performance.now() && known.unsaved < this.every ? known : undefined
   }
 
-  /** Returns a remembered history as decide gets it. */
-  resume(entity: Entity<T, S>): History<T> & { state: S } {
-    return this.keep({ ...entity, state: this.fold(entity.state, entity.history) })
+  /** Returns the history to decide on without a load, if there is one. */
+  remembered(allowErased: boolean): History<T> | undefined {
+    const known = this.usable
+    if (!known || known.loadsDue > 0 || (known.history.partlyErased && !allowErased)) {
+      return
+    }
+    this.known = undefined
+    this.resuming = known
+    return known.history
+  }
+
+  /**
+   * Loads the events that the known entity lacks. The broker checks it as it checks a snapshot. Resolves to nothing if the key has
+   * to be loaded anew. Otherwise the history is one for resume if resuming is set, or else the key's whole history.
+   */
+  async catchUp(sender: Sender, dedupId?: string): Promise<Loaded<T, S> | undefined> {
+    const known = this.usable
+    this.entity = undefined
+    this.resuming = undefined
+    if (!known) {
+      return
+    }
+    const { version, basis, messages, gaps, partlyErased } = known.history
+    const untilSnapshot = Number.isFinite(this.every) ? Math.ceil(this.every - known.unsaved) : undefined
+    const start = { version, basis, state: known.state }
+    const loaded = await loadFrom<T, S>(sender, this.stream, this.key, 1, start, dedupId, untilSnapshot)
+    this.known = undefined
+    if (loaded.appended || !(loaded.snapshot || this.cache.options.snapshots)) {
+      return loaded
+    }
+    if (!continues(known.history, loaded) || known.unsaved + loaded.messages.length >= this.every) {
+      return
+    }
+    this.noteLoad(loaded)
+    this.resuming = { ...known, loadsDue: this.loadsDue, unsaved: known.unsaved + loaded.messages.length }
+    return { ...loaded, messages: messages.concat(loaded.messages), gaps, partlyErased }
+  }
+
+  /** Returns a history from remembered or catchUp as decide gets it. */
+  resume(history: History<T>): History<T> & { state: S } {
+    const entity = this.resuming as Entity<T, S>
+    return this.keep({ ...entity, history, state: this.fold(entity.state, history) })
   }
 
   /** Returns a loaded history as decide gets it. With snapshots, it has its state already. */
   load(history: History<T> & { state?: S }): History<T> & { state: S } {
-    const { entities, options, ttl } = this.cache
-    const { version, messages } = history
-    const known = (this.version ?? version) === version || entities.get(this.name)?.history.version === version
-    this.loadsDue = known ? Math.max(this.loadsDue - 1, 0) : loadsAfterConflict
-    this.version = version
+    const { options, ttl } = this.cache
+    this.noteLoad(history)
+    this.known = undefined
     const state = options.snapshots ? (history.state as S) : this.fold(this.initial(), history)
-    const unsaved = messages.length < this.every ? messages.length : 0
+    const unsaved = history.messages.length < this.every ? history.messages.length : 0
     return this.keep({ history, state, expires: performance.now() + ttl, loadsDue: this.loadsDue, unsaved })
+  }
+
+  private noteLoad({ version }: History<T>): void {
+    this.loadsDue = (this.version ?? version) === version ? Math.max(this.loadsDue - 1, 0) : loadsAfterConflict
+    this.version = version
   }
 
   /** Throws unless the cache could go on from the state that decide has got, with the events that it has returned. */
@@ -151,7 +197,7 @@ export class Caching<T, S> {
     return messages.reduce((state, event) => step(state, event), start)
   }
 
-  /** Keeps a copy that decide cannot change. An incomplete history is not kept: later updates have to see its gap. */
+  /** Keeps a copy that decide cannot change. A trimmed history is not kept: later updates have to see its gap. */
   private keep(entity: Entity<T, S>): History<T> & { state: S } {
     const { version, first, gaps, basis, beforeGap, partlyErased } = entity.history
     const history = {
@@ -166,7 +212,8 @@ export class Caching<T, S> {
     const state = this.copy(entity.state)
     const copy = { state, history: { ...history, messages: [], ...(gaps && { gaps: gaps.map((gap) => ({ ...gap })) }) } }
     this.state = state
-    this.entity = basis && !isIncomplete(history) ? { ...entity, ...copy } : undefined
+    this.entity = basis && !isTrimmed(history) ? { ...entity, ...copy } : undefined
+    this.known = this.entity
     return { ...history, state: entity.state }
   }
 
@@ -195,6 +242,15 @@ export class Caching<T, S> {
       entities.delete(name)
     }
   }
+}
+
+/**
+ * Whether a history has all the events after a cached one, and none before them has changed. The broker only counts a key's erased
+ * events, so that is certain if the basis is the same, or if the key has never lost an event.
+ */
+function continues(before: History, loaded: HistoryAfter): boolean {
+  const complete = loaded.snapshot !== undefined && loaded.version === before.version + loaded.messages.length
+  return complete && (loaded.basis === before.basis || (loaded.first === 1 && !loaded.partlyErased))
 }
 
 type Assigned = Pick<Published, 'messageId' | 'originMessageId' | 'offset' | 'version' | 'publishedAt'>

@@ -1,6 +1,7 @@
 // The messages of a routing key in a versioned stream.
 
 import { shareClass } from './copies.js'
+import { LeatError } from './error.js'
 import { type ContentOptions, type Received, received } from './payload.js'
 import type { Sender } from './transport.js'
 import type { Published, Schemas } from './types.js'
@@ -53,11 +54,22 @@ export interface HistoryAfter<T = unknown, S = unknown> extends History<T> {
 
 type Gap = Schemas['KeyGap']
 
-type Loaded<T, S> = HistoryAfter<T, S> & { appended?: Published[] }
+/** @internal */
+export type Loaded<T, S> = HistoryAfter<T, S> & { appended?: Published[] }
 
-/** Whether retention or an erasure has removed events on which the key's state depends. */
-export function isIncomplete({ partlyErased, gaps = [] }: Pick<History, 'partlyErased' | 'gaps'>): boolean {
-  return partlyErased || gaps.some(({ cause }) => cause === 'retention')
+/** Whether retention has removed events on which the key's state depends. */
+export function isTrimmed({ gaps = [] }: Pick<History, 'gaps'>): boolean {
+  return gaps.some(({ cause }) => cause === 'retention')
+}
+
+/** Returns the error for an update of a history that lacks events. */
+export function refusalOf(history: History, stream: string, key: string, allowErased?: boolean): LeatError | undefined {
+  const lacks = `has removed a part of the history of ${key} in ${stream}.`
+  if (isTrimmed(history)) {
+    return new LeatError('history_trimmed', `Retention ${lacks}`)
+  }
+  const advice = 'If the decision does not need the erased events, pass allowErased: true.'
+  return history.partlyErased && !allowErased ? new LeatError('history_trimmed', `An erasure ${lacks} ${advice}`) : undefined
 }
 
 /** Refuses a missing key, which a URL and a JSON body would turn into two different ones. */
@@ -80,7 +92,10 @@ export async function loadAfter<T, S>(
   return valid && snapshot ? { ...history, snapshot } : history
 }
 
-/** @internal Joins the pages of a key from a version on, or those after a snapshot. It stops at a page that reports the append with dedupId. */
+/**
+ * @internal Joins the pages of a key from a version on, or those after a snapshot. It stops at a page that reports the append with
+ * dedupId. With onePageOf, it stops after the first page, which has at most so many messages.
+ */
 export async function loadFrom<T, S = unknown>(
   client: Sender,
   stream: string,
@@ -88,12 +103,14 @@ export async function loadFrom<T, S = unknown>(
   version: number,
   snapshot?: Snapshot<S>,
   dedupId?: string,
+  onePageOf?: number,
 ): Promise<Loaded<T, S>> {
   checkKey(key)
+  const limit = Math.min(onePageOf ?? 1000, 1000)
   let history: HistoryAfter<T, S> = { version: 0, first: 1, messages: [] }
   for (let from = version; ;) {
     const start = snapshot && from === version ? { snapshot: snapshot.version, basis: snapshot.basis || undefined } : { from }
-    const address = { path: { name: stream }, query: { routingKey: key, limit: 1000, dedupId: dedupId || undefined, ...start } }
+    const address = { path: { name: stream }, query: { routingKey: key, limit, dedupId: dedupId || undefined, ...start } }
     const page = await client.send<Schemas['KeyPage']>('get', '/v1/streams/{name}/keys/-', address, { messages: true })
     const { first, basis, snapshotValid, appended } = page
     if (appended) {
@@ -113,7 +130,7 @@ export async function loadFrom<T, S = unknown>(
     if (page.partlyErased) {
       history.partlyErased = true
     }
-    if (page.next === undefined) {
+    if (page.next === undefined || onePageOf) {
       return page.beforeGap ? { ...history, beforeGap: true } : history
     }
     from = page.next

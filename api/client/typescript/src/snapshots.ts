@@ -3,7 +3,7 @@
 import { type Decode, PayloadError } from './decode.js'
 import { LeatError } from './error.js'
 import { describe, Nack } from './failure.js'
-import { type History, type HistoryAfter, isIncomplete, loadAfter, type Snapshot } from './history.js'
+import { type History, type HistoryAfter, isTrimmed, loadAfter, refusalOf, type Snapshot } from './history.js'
 import { parse, stringify } from './json.js'
 import { opened, received } from './payload.js'
 import type { TimeLimit } from './time_limit.js'
@@ -92,8 +92,8 @@ export class Folding<T, S> {
     this.fresh = undefined // that of an earlier attempt may have data that has been erased since
     this.folded = { start: snapshot ? snapshot.state : initial, events: [...messages] }
     const state = this.stateAfter(messages)
-    // A snapshot of an incomplete history would hide the gap from later updates.
-    if ((this.misfit || messages.length >= every) && !isIncomplete(history)) {
+    // A snapshot would hide what retention has removed from later updates. An erasure still shows, in its basis.
+    if ((this.misfit || messages.length >= every) && !isTrimmed(history)) {
       try {
         if (!survives(state, parse(stringify(state, true), this.client.options.bigints))) {
           throw new TypeError('The state is not the same after encoding it as JSON.')
@@ -119,9 +119,9 @@ export class Folding<T, S> {
   }
 
   /** Ends an update that has failed. If converting an ignored snapshot would help, the error says how to do that. */
-  async fail(error: unknown, stream: string, limit: TimeLimit): Promise<never> {
+  async fail(error: unknown, stream: string, allowErased: boolean, limit: TimeLimit): Promise<never> {
     const trimmed = error instanceof LeatError && error.code === 'history_trimmed'
-    if (this.misfit && trimmed && (await this.wouldComplete(stream, limit))) {
+    if (this.misfit && trimmed && (await this.wouldComplete(stream, allowErased, limit))) {
       const advice =
         `Its snapshot does not match the state's type (${this.misfit}). To convert the snapshot, load the last message of key ` +
         `${JSON.stringify(this.key)} in ${this.snapshots.stream}, change its "state" to the new type, keep the rest of its ` +
@@ -135,10 +135,10 @@ export class Folding<T, S> {
   }
 
   /** Whether the latest snapshot is valid, and covers all that the key's history lacks. */
-  private wouldComplete(stream: string, limit: TimeLimit): Promise<boolean> {
+  private wouldComplete(stream: string, allowErased: boolean, limit: TimeLimit): Promise<boolean> {
     const load = () => loadAfter(withSignal(this.client, limit.signal), stream, this.key, this.latest)
     return limit.run(load).then(
-      (history) => !isIncomplete(history),
+      (history) => !refusalOf(history, stream, this.key, allowErased),
       () => false,
     )
   }
@@ -170,9 +170,15 @@ function compareFields({ state, initialFields }: Stored<unknown>, initial: unkno
   if (!Array.isArray(initialFields)) {
     return
   }
-  const [then, now, fields] = [new Set(initialFields), pathsIn(initial), pathsIn(state)]
-  const lacking = [...now].sort().find((path) => !then.has(path) && !fields.has(path))
-  const unknown = initialFields.find((path) => !now.has(path) && fields.has(path))
+  const [then, now] = [new Set(initialFields), pathsIn(initial)]
+  const gained = [...now].filter((path) => !then.has(path)).sort()
+  const lost = initialFields.filter((path) => !now.has(path))
+  if (gained.length + lost.length === 0) {
+    return // the usual case, which needs no walk through the state
+  }
+  const fields = pathsIn(state)
+  const lacking = gained.find((path) => !fields.has(path))
+  const unknown = lost.find((path) => fields.has(path))
   return lacking ? `it lacks ${lacking}` : unknown && `${unknown} is unknown`
 }
 

@@ -10,12 +10,14 @@ import {
   EventData,
   type History,
   type HistoryAfter,
-  isIncomplete,
+  type Loaded,
   loadAfter,
   loadFrom,
+  refusalOf,
   type Snapshot,
 } from './history.js'
 import { stringify } from './json.js'
+import { KeyTurns } from './key_turns.js'
 import { pauses, sleep } from './pauses.js'
 import { type ContentOptions, messageJson } from './payload.js'
 import { generatedPrefix, randomId, retryFor } from './publisher.js'
@@ -59,7 +61,12 @@ export interface UpdateOptions<S = unknown> extends Pick<LoadOptions<S>, 'snapsh
    * required unless the state is a primitive, such as a number or a string.
    */
   clone?(state: S): S
-  /** Decides also if retention or an erasure has removed a part of the history. Otherwise that throws history_trimmed. */
+  /**
+   * Decides also if some of the key's events were erased. Otherwise that throws history_trimmed, as it still does if retention has
+   * removed events that no snapshot covers.
+   */
+  allowErased?: boolean
+  /** Decides on whatever retention and erasures have left of the history. */
   allowTrimmed?: boolean
   /**
    * Names the command, so that it is stored once while the stream keeps its events. Repeating it returns the first result,
@@ -97,6 +104,9 @@ export async function retryUntilKnown<T>(call: () => Promise<T>, lost: LeatError
 
 /** Versioned streams, transactions and read models. */
 export class EventStore extends Transport {
+  /** @internal */
+  private readonly keyTurns = new KeyTurns()
+
   /** Returns the messages of a key that a versioned stream keeps, and the gaps among them. */
   load<T = unknown>(stream: string, key: string): Promise<History<T>>
   /**
@@ -213,6 +223,7 @@ export class EventStore extends Transport {
   /**
    * Loads a key and appends the payloads that decide returns. It starts over if another append, an erasure or a restore has
    * changed the key meanwhile, so decide must have no side effects. Calling it again is safe after any error that is retryable.
+   * The updates of one key in one client take turns, so that they do not conflict with each other.
    */
   update<T = unknown>(stream: string, key: string, decide: (history: History<T>) => T[] | Promise<T[]>): Promise<Published[]>
   /**
@@ -250,6 +261,7 @@ export class EventStore extends Transport {
     given: UpdateOptions<S> & DecodeOptions<T> & { snapshots?: Snapshots<T, S>; cache?: EntityCache<T, S> } = {},
   ): Promise<Published[]> {
     const { cache, snapshots = cache?.options.snapshots, dedupId, allowTrimmed } = given
+    const allowErased = Boolean(given.allowErased || allowTrimmed)
     const causedBy = given.causedBy && (causesOf(this, given.causedBy) ?? []) // a copy, since it is used after the load
     if (cache && (given.snapshot || given.snapshots)) {
       throw new TypeError('cache cannot be given together with snapshot or snapshots. Give the cache its snapshots.')
@@ -267,10 +279,27 @@ export class EventStore extends Transport {
     const decoded = decodingHistory(given.decode)
     const decode = decoding(given.decode)
     const folding = snapshots && new Folding(this, snapshots, key)
-    const caching = cache && new Caching(this, cache, stream, key)
+    const sender = withSignal(this, signal)
+    let caching: Caching<T, S> | undefined
+    let start = folding ? undefined : { snapshot: given.snapshot } // where loads start, once the snapshot has been read
+    const load = async () => {
+      const caughtUp = await caching?.catchUp(sender, dedupId)
+      if (caughtUp) {
+        return caughtUp
+      }
+      start ??= { snapshot: await folding?.load(signal) }
+      return loadAfter<T, S>(sender, stream, key, start.snapshot, dedupId)
+    }
     const withState = (history: HistoryAfter<T, S>) =>
       (folding ? { ...history, state: folding.fold(history) } : history) as typeof history & { state: S }
-    const decideOnLoaded: Decide<T, S> = async (loaded) => {
+    const decideOn = async (loaded: HistoryAfter<T, S>) => {
+      const refusal = !allowTrimmed && refusalOf(loaded, stream, key, allowErased)
+      if (refusal) {
+        throw refusal
+      }
+      if (caching?.resuming) {
+        return decide(caching.resume(await decoded(loaded)))
+      }
       const history = withState(await decoded(loaded))
       if (caching) {
         return decide(caching.load(history))
@@ -291,47 +320,45 @@ export class EventStore extends Transport {
       return stored
     }
     const decideAndAppend = async () => {
-      const entity = caching?.take()
-      if (caching && entity) {
-        const decideOnCached = async () => decide(caching.resume({ ...entity, history: await decoded(entity.history) }))
-        const stored = await tryRemembered(entity.history, decideOnCached, append)
-        // The first call with this dedupId may have stored more events.
-        if (stored[0] && !(dedupId && stored[0].duplicate)) {
-          return stored
-        }
-        caching.entity = undefined
+      await turn.wait()
+      signal?.throwIfAborted()
+      caching = cache && new Caching(this, cache, stream, key)
+      const remembered = caching?.remembered(allowErased)
+      const stored = remembered ? await tryRemembered(remembered, () => decideOn(remembered), append) : []
+      // The first call with this dedupId may have stored more events.
+      if (stored[0] && !(dedupId && stored[0].duplicate)) {
+        return stored
       }
-      const snapshot = folding ? await retryUntilKnown(() => folding.load(signal), [], signal) : given.snapshot
-      return this.loadAndAppend(stream, key, decideOnLoaded, append, { snapshot, allowTrimmed, dedupId, signal })
+      return this.loadAndAppend(key, load, decideOn, append, { dedupId, signal })
     }
-    const stored = await limit
-      .run(() => decideAndAppend().finally(() => caching?.close()))
-      .catch((error) => (folding ? folding.fail(error, stream, limit) : Promise.reject(error)))
-    await folding?.store(limit)
-    return stored
+    const turn = this.keyTurns.join(stream, key)
+    try {
+      const stored = await limit
+        .run(() => decideAndAppend().finally(() => caching?.close()))
+        .catch((error) => (folding ? folding.fail(error, stream, allowErased, limit) : Promise.reject(error)))
+      await folding?.store(limit)
+      return stored
+    } finally {
+      turn.leave()
+    }
   }
 
   /** @internal */
   private async loadAndAppend<T, S>(
-    stream: string,
     key: string,
+    load: () => Promise<Loaded<T, S>>,
     decide: Decide<T, S>,
     append: Append,
-    { snapshot, allowTrimmed, dedupId, signal }: UpdateOptions<S>,
+    { dedupId, signal }: UpdateOptions<S>,
   ): Promise<Published[]> {
-    const sender = withSignal(this, signal)
     const pause = pauses()
     for (let conflict: LeatError | undefined; ;) {
-      const history = await retryUntilKnown(() => loadAfter<T, S>(sender, stream, key, snapshot, dedupId), [], signal)
+      const history = await retryUntilKnown(load, [], signal)
       if (history.appended) {
         return history.appended
       }
       if (conflict) {
         throw conflict
-      }
-      if (!allowTrimmed && isIncomplete(history)) {
-        const cause = history.partlyErased ? 'An erasure' : 'Retention'
-        throw new LeatError('history_trimmed', `${cause} has removed a part of the history of ${key} in ${stream}.`)
       }
       const { version, basis } = history
       const payloads = await decide(history)

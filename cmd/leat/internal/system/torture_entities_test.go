@@ -79,7 +79,7 @@ func (e *entities) newCache(c *client.Client) *client.EntityCache[[]domain.Messa
 // update returns the version of the new event, or 0 if there may be none.
 func (e *entities) update(ctx context.Context, cache *client.EntityCache[[]domain.MessageID], key string) int64 {
 	result, err := bounded(ctx, func(ctx context.Context) (api.PublishResult, error) {
-		return cache.Update(ctx, entityStream, key, client.UpdateConfig{AllowTrimmed: true}, func(ids []domain.MessageID) ([]api.Message, error) {
+		return cache.Update(ctx, entityStream, key, client.UpdateConfig{AllowErased: true}, func(ids []domain.MessageID) ([]api.Message, error) {
 			defer clear(ids) // must not reach the cache
 			event, err := client.Encode(ids, "")
 			return []api.Message{event}, err

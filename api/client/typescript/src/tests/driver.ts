@@ -16,7 +16,7 @@ import {
   type StreamMessage,
 } from '../index.js'
 import { stringify } from '../json.js'
-import { accounts, callKey, type KeyCall } from './driver_sourcing.js'
+import { accounts, callKey, type KeyCall, sums } from './driver_sourcing.js'
 import type { Scenario } from './driver_transactions.js'
 
 interface Given {
@@ -332,9 +332,12 @@ const jobs = {
     }
   },
   keys: async () => {
-    const cache = accounts(job.cache)
+    const caches = { accounts: accounts(job.cache), sums: sums(channel) }
+    const report = async (call: KeyCall): Promise<void> => {
+      say('called', { seen: await callKey(client, channel, call, caches, report) })
+    }
     for (const call of job.calls) {
-      say('called', { seen: await callKey(client, channel, call, cache) })
+      await Promise.all(Array.from({ length: call.times ?? 1 }, () => report(call)))
     }
   },
   publish: () => Promise.all(job.messages.map(publish)),

@@ -3,13 +3,14 @@
 import { type Client, EntityCache, EventData, type HistoryAfter, LeatError, type Snapshot } from '../index.js'
 
 export interface KeyCall {
-  method: 'append' | 'update' | 'load' | 'fold' | 'book' | 'spend'
+  method: 'append' | 'update' | 'load' | 'fold' | 'book' | 'add' | 'spend'
   key: string
   events?: { payload: unknown; headers?: Record<string, unknown> }[]
   expected: number
   from: number
   others?: Record<string, number>
   snapshot?: Snapshot
+  allowErased?: boolean
   allowTrimmed?: boolean
   dedupId?: string
   every?: number
@@ -17,6 +18,9 @@ export interface KeyCall {
   quietly?: boolean
   noClone?: boolean
   explain?: boolean
+  times?: number
+  timeout?: number
+  inner?: KeyCall
 }
 
 /** The state of the call book. */
@@ -50,18 +54,29 @@ export function accounts({ maxKeys, ttl = 300_000 }: { maxKeys?: number; ttl?: n
   })
 }
 
+export function sums(stream: string): EntityCache<unknown, number> {
+  return new EntityCache({
+    snapshots: { stream: `${stream}.snapshots`, every: 5, initial: 0, fold: (sum, { payload }) => sum + amountOf(payload) },
+  })
+}
+
 const initial: unknown[] = []
 
 export async function callKey(
   client: Client,
   stream: string,
   call: KeyCall,
-  cache: EntityCache<unknown, Account>,
+  caches: { accounts: EntityCache<unknown, Account>; sums: EntityCache<unknown, number> },
+  report: (call: KeyCall) => Promise<void>,
 ): Promise<object> {
-  const { key, snapshot, allowTrimmed, dedupId } = call
+  const { key, snapshot, allowErased, allowTrimmed, dedupId, timeout } = call
+  const options = { allowErased, allowTrimmed, dedupId, timeout }
   const events = (call.events ?? []).map(({ payload, headers }) => new EventData(payload, { headers }))
   let seen = {}
-  const decide = ({ version, first, gaps = [], messages, snapshot, basis }: HistoryAfter) => {
+  const decide = async ({ version, first, gaps = [], messages, snapshot, basis }: HistoryAfter) => {
+    if (call.inner && Object.keys(seen).length === 0) {
+      await report(call.inner)
+    }
     const loaded = messages.map((m) => [m.version, m.payload, m.headers.type ?? null])
     seen = { version, first, gaps, basis, events: loaded, state: structuredClone(snapshot?.state ?? null) }
     if (typeof snapshot?.state === 'object') {
@@ -73,7 +88,7 @@ export async function callKey(
     append: () => client.append(stream, key, events, { expectedVersion: call.expected, expectedVersions: call.others }),
     update: () => {
       const clone = typeof snapshot?.state === 'object' && !call.noClone ? structuredClone : undefined
-      return client.update(stream, key, decide, { snapshot, clone, allowTrimmed, dedupId })
+      return client.update(stream, key, decide, { snapshot, clone, ...options })
     },
     spend: () => {
       let folded = 0
@@ -91,7 +106,14 @@ export async function callKey(
         }
         return events
       }
-      return client.update(stream, key, decide, { snapshots: { stream: `${stream}.snapshots`, initial, fold } })
+      return client.update(stream, key, decide, { snapshots: { stream: `${stream}.snapshots`, initial, fold }, ...options })
+    },
+    add: () => {
+      const add = ({ state }: { state: number }) => {
+        seen = { state }
+        return events
+      }
+      return client.update(stream, key, add, { cache: caches.sums, ...options })
     },
     book: async () => {
       const states: number[][] = []
@@ -104,8 +126,8 @@ export async function callKey(
         }
         return covered ? events : []
       }
-      const own = call.noClone ? new EntityCache({ ...cache.options, clone: undefined }) : cache
-      return client.update(stream, key, book, { cache: own, dedupId })
+      const own = call.noClone ? new EntityCache({ ...caches.accounts.options, clone: undefined }) : caches.accounts
+      return client.update(stream, key, book, { cache: own, ...options })
     },
     fold: () => {
       let folded = 0
@@ -119,10 +141,10 @@ export async function callKey(
         seen = { state: state.splice(0), folded } // the change must not reach the snapshot
         return events
       }
-      return client.update(stream, key, decide, { snapshots })
+      return client.update(stream, key, decide, { snapshots, ...options })
     },
     load: async () => {
-      decide(await client.load(stream, key, { fromVersion: call.from }))
+      await decide(await client.load(stream, key, { fromVersion: call.from }))
       return []
     },
   }
