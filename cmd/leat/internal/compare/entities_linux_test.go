@@ -26,7 +26,7 @@ const (
 var entityScenarios = []scenario{
 	{
 		workload{"command-cached", "a command on a cached entity, 8 writers (Message DB's users can cache too)", eightWriters},
-		0, func(a *arena, l *bench.Run, on *contestant, way string) func() { return a.runCommands(l, on, way, 1) },
+		0, commandsOf("command-8", 1),
 		[]comparison{
 			{"command-cached", withCache, "messagedb", throughput, 1.5},
 			{"command-cached", withCache, withCache + "-release", throughput, noRegression},
@@ -35,8 +35,13 @@ var entityScenarios = []scenario{
 	},
 	{
 		workload{"command-spread", "a command on an entity, keys spread over four caches", eightWriters},
-		0, func(a *arena, l *bench.Run, on *contestant, way string) func() { return a.runCommands(l, on, way, 4) },
+		0, commandsOf("command-8", 4),
 		[]comparison{{"command-spread", withCache, withoutCache, throughput, 0.9}},
+	},
+	{
+		workload{longEntities, "a command on an entity, with a cache and two copies", eightWriters},
+		0, commandsOf(longEntities, 2),
+		[]comparison{{longEntities, withCache, "messagedb", throughput, 2}},
 	},
 	{
 		workload{"far-stream-projector", "a projector, a row for each message", bench.Config{Subcommand: bench.Consume, Workers: 1, BatchSize: 100, MessageCount: 5000}},
@@ -50,14 +55,20 @@ var entityScenarios = []scenario{
 
 var eightWriters = bench.Config{Subcommand: bench.Publish, Workers: 8, BatchSize: 1}
 
-// runCommands runs the commands of the workload command-8 through update. Each goes to a random one of some caches, as
-// behind a load balancer in front of so many processes.
-func (a *arena) runCommands(l *bench.Run, on *contestant, way string, processes int) (remove func()) {
-	if way == "messagedb" {
-		return a.overMessageDB(l, on, "command-8")
+func commandsOf(workload string, processes int) func(*arena, *bench.Run, *contestant, string) func() {
+	return func(a *arena, l *bench.Run, on *contestant, way string) func() {
+		return a.runCommands(l, on, way, workload, processes)
 	}
-	remove = a.overHTTP(l, on, "http", "command-8")
-	a.withEntities(l, "command-8", nil) // for the keys' first events
+}
+
+// runCommands runs the commands of a workload through update. Each goes to a random one of some caches, as
+// behind a load balancer in front of so many processes.
+func (a *arena) runCommands(l *bench.Run, on *contestant, way, workload string, processes int) (remove func()) {
+	if way == "messagedb" {
+		return a.overMessageDB(l, on, workload)
+	}
+	remove = a.overHTTP(l, on, "http", workload)
+	a.withEntities(l, workload, nil) // for the keys' first events
 	fold := func(state string, event api.StreamMessage) (string, error) {
 		err := json.Unmarshal(event.Bytes(), &state)
 		return state, err
@@ -76,8 +87,9 @@ func (a *arena) runCommands(l *bench.Run, on *contestant, way string, processes 
 		})
 		return err
 	}
-	free := make(chan int, entityKeys) // a key has one writer at a time
-	for key := range entityKeys / processes {
+	keys, _ := entitiesOf(workload)
+	free := make(chan int, keys) // a key has one writer at a time
+	for key := range min(keys, entityKeys/processes) {
 		free <- key
 	}
 	for process := range caches {

@@ -31,7 +31,18 @@ const (
 	peerCommitInterval = time.Second
 	// The event-sourcing workloads start with entityKeys routing keys of entityEvents events each.
 	entityKeys, entityEvents = 200, 20
+	// longEntities is the workload that has longer histories instead, and fewer of them, because each turn stores them anew.
+	longEntities                     = "command-copies"
+	longEntityKeys, longEntityEvents = 50, 200
 )
+
+// entitiesOf returns with how many keys an event-sourcing workload starts, and how many events each has.
+func entitiesOf(workload string) (keys, events int) {
+	if workload == longEntities {
+		return longEntityKeys, longEntityEvents
+	}
+	return entityKeys, entityEvents
+}
 
 // startNATS runs JetStream with an fsync before each confirmation, which makes it as durable as the other servers.
 func (a *arena) startNATS() *contestant {
@@ -248,16 +259,17 @@ func (a *arena) withEntities(l *bench.Run, workload string, loadKey keyLoader) {
 	if !eventSourced(workload) {
 		return
 	}
-	send, events := l.Send, make([]api.Message, entityKeys*entityEvents)
+	keys, length := entitiesOf(workload)
+	send, events := l.Send, make([]api.Message, keys*length)
 	for i := range events {
 		events[i] = bench.TypicalMessage()
-		events[i].RoutingKey, events[i].Payload = strconv.Itoa(i%entityKeys), bench.Payload(time.Now(), l.PayloadSize)
+		events[i].RoutingKey, events[i].Payload = strconv.Itoa(i%keys), bench.Payload(time.Now(), l.PayloadSize)
 	}
 	for batch := range slices.Chunk(events, bench.MaxBatch) {
 		require.NoError(a.b, send(a.b.Context(), batch))
 	}
-	free, versions := make(chan int, entityKeys), slices.Repeat([]int64{entityEvents}, entityKeys) // a key has one writer at a time
-	for key := range entityKeys {
+	free, versions := make(chan int, keys), slices.Repeat([]int64{int64(length)}, keys) // a key has one writer at a time
+	for key := range keys {
 		free <- key
 	}
 	l.Send = func(ctx context.Context, messages []api.Message) error {
@@ -266,7 +278,7 @@ func (a *arena) withEntities(l *bench.Run, workload string, loadKey keyLoader) {
 		switch {
 		case strings.HasPrefix(workload, "load"):
 			got, err := loadKey(ctx, strconv.Itoa(key), nil)
-			return expectMessages(entityEvents, got, err)
+			return expectMessages(length, got, err)
 		case strings.HasPrefix(workload, "command"):
 			var state string
 			got, err := loadKey(ctx, strconv.Itoa(key), func(payload []byte) error { return json.Unmarshal(payload, &state) })
