@@ -74,7 +74,7 @@ type Remains struct {
 
 // Remnant is a place that may still have erased data.
 type Remnant struct {
-	Kind   string `json:"kind" enum:"seal,schedule,declaration,mirror,relay,statistics,archive,backup"`
-	Name   string `json:"name,omitempty" doc:"of the schedule, declaration, mirror, relay, or continuous or nightly archive; of a seal: the field that it keeps"`
+	Kind   string `json:"kind" enum:"seal,schedule,declaration,mirror,relay,outbox,point,statistics,archive,backup"`
+	Name   string `json:"name,omitempty" doc:"of the schedule, declaration, mirror, relay, outbox, or continuous or nightly archive; of a point: stream/point; of a seal: the field that it keeps"`
 	Detail string `json:"detail" doc:"what is there, and what to do about it"`
 }

@@ -36,6 +36,8 @@ type Overview struct {
 	FailingQueues []string `json:"failingQueues,omitempty" nullable:"false" doc:"all queues whose attempts fail while none succeeds, whether the retries are delayed, due or in flight; without those that have an alert for it, or expect one"`
 
 	Pauses []Pause `json:"pauses,omitempty" nullable:"false" doc:"all paused queues, replication points and schedules"`
+
+	Outboxes []Outbox `json:"outboxes,omitempty" nullable:"false" doc:"all outboxes whose streams the user may read, by name"`
 }
 
 // Pause says why a queue, a replication point or a schedule is paused.

@@ -36,8 +36,11 @@ type Reconciliation struct {
 	Cancelled int64             `json:"cancelled" doc:"no effect: it was cancelled, purged, erased while it waited, or deleted with its channel"`
 	Recalled  int64             `json:"recalled,omitempty" doc:"a recall has run it again. Its last run is checked instead: as a message of its own or, if that is outside the period, under its id"`
 	Withdrawn int64             `json:"withdrawn,omitempty" doc:"it has had an effect, but that was cancelled or purged, or has expired"`
-	Undecided int64             `json:"undecided" doc:"it has stopped in a channel that the user may not read, has too many descendants, or the filter cannot be tested, because it is erased or its headers have left the log"`
+	Undecided int64             `json:"undecided" doc:"its effect may wait in an outbox, or it has stopped in a channel that the user may not read, has too many descendants, or the filter cannot be tested, because it is erased or its headers have left the log"`
 	Apart     []ReconciledApart `json:"apart" nullable:"false" doc:"the counts from underWay on, by the channel in which the messages have stopped"`
+
+	AwaitingOutbox int64              `json:"awaitingOutbox,omitempty" doc:"those of the undecided messages that have finished after the time up to which an outbox has reported everything as forwarded"`
+	Outboxes       []ReconciledOutbox `json:"outboxes,omitempty" nullable:"false" doc:"the outboxes that may have their effects and, if messages are missing, those that have never reported"`
 
 	From         domain.Position `json:"from" doc:"first position of the period"`
 	To           domain.Position `json:"to" doc:"last position of the period that is judged; less than from if there is none"`
@@ -63,4 +66,12 @@ type ReconciledApart struct {
 	Reason   string `json:"reason" enum:"underWay,dead,expired,cancelled,recalled,withdrawn,undecided"`
 	Channel  string `json:"channel,omitempty" doc:"where the messages, or those that they led to, have stopped; absent if they are undecided"`
 	Messages int64  `json:"messages"`
+}
+
+// ReconciledOutbox is an outbox that may have effects which a reconciliation lacks.
+type ReconciledOutbox struct {
+	Name           string     `json:"name,omitempty" doc:"absent for the outboxes whose streams the user may not read"`
+	Reported       bool       `json:"reported" doc:"false: it has never reported, so it makes no message undecided"`
+	ForwardedUntil *time.Time `json:"forwardedUntil,omitempty" doc:"every row that was written before this time has left it; absent if that is not known"`
+	Messages       int64      `json:"messages" doc:"undecided messages whose effects it may have"`
 }

@@ -80,7 +80,7 @@ type Remains struct {
 
 // Remnant is a place that may still have erased data.
 type Remnant struct {
-	Kind   string // seal, schedule, declaration, mirror, relay, statistics, archive or backup
+	Kind   string // seal, schedule, declaration, mirror, relay, outbox, point, statistics, archive or backup
 	Name   string // name of the schedule, mirror etc.; for a log seal (integrity hash), the retained field
 	Detail string // describes the remaining data, and what to do about it
 }
@@ -169,7 +169,8 @@ type eraseJob struct {
 func newEraseJob(env *core.Env, req *EraseRequest) *eraseJob {
 	return &eraseJob{
 		EraseRequest: req, env: env, result: Erasure{Next: max(req.From, 1)}, pageSize: initialErasePageSize, countedInDryRun: map[domain.MessageID]bool{},
-		selection: erasure.Selection{RoutingKey: req.RoutingKey, Headers: erasure.ParseHeaders(req.Headers)},
+		eraseFindings: eraseFindings{firstOffsets: map[domain.ChannelID]int64{}},
+		selection:     erasure.Selection{RoutingKey: req.RoutingKey, Headers: erasure.ParseHeaders(req.Headers)},
 	}
 }
 

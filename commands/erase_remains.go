@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -20,6 +21,7 @@ type eraseFindings struct {
 	scheduleNames      []string
 	channels           []domain.ChannelID
 	editedPositions    []domain.Position
+	firstOffsets       map[domain.ChannelID]int64 // by stream: the offset of its first erased message
 }
 
 func (f *eraseFindings) addPage(p *erasurePage) {
@@ -29,6 +31,12 @@ func (f *eraseFindings) addPage(p *erasurePage) {
 	f.channels = union(f.channels, channels)
 	f.hasUnsaltedHashes = f.hasUnsaltedHashes || p.hasUnsaltedHashes
 	f.editedPositions = append(f.editedPositions, p.editedPositions()...)
+	for _, m := range p.subject.Messages() {
+		stream := parseChannelID(m.Channel)
+		if first, known := f.firstOffsets[stream]; m.Offset >= 0 && (!known || m.Offset < first) {
+			f.firstOffsets[stream] = m.Offset
+		}
+	}
 	if p.job.residues != nil { // a key may have been in a read model alone, whose range begins at 0
 		f.editedPositions = append(f.editedPositions, 0)
 	}
@@ -73,7 +81,7 @@ func (j *eraseJob) refreshPlannerStats(ctx context.Context) error {
 // remainingDataSQL lists the places that may still hold erased data: messages of the channels $1 (null: any channel), or the
 // routing key $2. Deleted mirrors count too, because their copies stay at the target. $3 is true if the erasure cannot
 // tell whether failure records of messages dropped by retention match its selection; any such records are then reported
-// too.
+// too. $4 and $5 are streams, and the offsets of their first erased messages.
 const remainingDataSQL = `-- commands.remainingData
 select 'declaration', d.name, format('%s has the routing key, and declarations are not erased.', d.what)
 from (
@@ -104,6 +112,12 @@ select 'relay', r.name, format('Relay %s leaves its rows in the table %s. Delete
 from leat.relays r
 join leat.channels c on c.id = r.channel_id -- a relay publishes by name, so also to a later channel of that name
 where not r.remove and ($1 is null or c.name in (select erased.name from leat.channels erased where erased.id = any ($1)))
+union
+select 'point', c.name || '/' || p.name,
+    format('Point %s of stream %s has passed erased messages. Delete what its readers have stored of them.', to_json(p.name), to_json(c.name))
+from unnest($4::integer[], $5::bigint[]) s (id, first_offset)
+join leat.channels c on c.id = s.id and c.deleted_at is null
+join leat.point_cursors p on p.channel_id = s.id and p.next_offset > s.first_offset
 union
 select 'archive', '', 'The log has an archive. The next leat archive erases the messages there. A single export needs leat erase --archive, which also finds those that the log has dropped.'
 where exists (select from leat_core.log_notes('log.archived', 0, 1))
@@ -142,15 +156,39 @@ func (j *eraseJob) finish(ctx context.Context) (*Remains, error) {
 
 func (j *eraseJob) findRemainingData(ctx context.Context) ([]Remnant, error) {
 	unnamed := j.IDs == nil && (j.selection.Headers != nil || *j.RoutingKey == "")
+	var (
+		streams []domain.ChannelID
+		offsets []int64
+	)
+	for stream, offset := range j.firstOffsets {
+		streams, offsets = append(streams, stream), append(offsets, offset)
+	}
 	// If no messages were found, j.channels is nil and all channels are checked: an earlier attempt may have erased
 	// them in any channel.
-	rows, _ := j.env.Pool.Query(ctx, remainingDataSQL, pgx.QueryExecModeCacheDescribe, j.channels, j.RoutingKey, unnamed)
+	rows, _ := j.env.Pool.Query(ctx, remainingDataSQL, pgx.QueryExecModeCacheDescribe, j.channels, j.RoutingKey, unnamed, streams, offsets)
 	places, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Remnant])
 	if err != nil {
 		return nil, eventstore.FromPg(err)
+	}
+	outboxes, err := eventstore.New(j.env.Pool).Outboxes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, o := range outboxes {
+		places = append(places, outboxRemnant(&o))
 	}
 	slices.SortFunc(places, func(a, b Remnant) int {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Detail, b.Detail))
 	})
 	return places, nil
+}
+
+// outboxRemnant also names an outbox that was empty at its last report, because a row may have been written since.
+func outboxRemnant(o *eventstore.Outbox) Remnant {
+	known := "it has never reported"
+	if o.ReportedAt != nil {
+		known = fmt.Sprintf("it had %d at its last report, %s ago", o.Report.Waiting+o.Report.SetAside, max(0, o.Now.Sub(*o.ReportedAt)).Round(time.Second))
+	}
+	return Remnant{"outbox", o.Name, fmt.Sprintf(
+		"Outbox %q may have rows with the data, which would arrive later: %s. Erase again once leat outbox status shows none from before now.", o.Name, known)}
 }

@@ -25,6 +25,7 @@ type (
 	EffectCounts      = reconcile.EffectCounts
 	ReconcileFilter   = reconcile.Filter
 	ReconciledMessage = reconcile.ReconciledMessage
+	ReconciledOutbox  = reconcile.ReconciledOutbox
 	Reconciliation    = reconcile.Reconciliation
 
 	Event      = record.Event

@@ -103,6 +103,8 @@ POST /v1/streams/{name}/points/{point}/skip: operator consume
 POST /v1/streams/{name}/points/{point}/reset: operator consume
 POST /v1/streams/{name}/points/{point}/reset/plan: operator consume
 POST /v1/streams/{name}/points/{point}/align: operator consume
+GET /v1/outboxes/{name}: operator auditor
+PUT /v1/outboxes/{name}/report: operator
 GET /v1/relays: operator auditor
 PUT /v1/relays/{name}: operator
 GET /v1/relays/{name}: operator auditor

@@ -330,6 +330,12 @@ func callAllRoutes(t *testing.T, rewrite func(c *contract, method, path, body st
 	call(204, "DELETE", "/v1/streams/s/points/p", "")
 	_, err := s.pool.Exec(t.Context(), `create table watermill_t ("offset" bigint, uuid text, payload json, metadata json, transaction_id xid8)`)
 	require.NoError(t, err)
+	call(404, "GET", "/v1/outboxes/shop", "")
+	call(201, "PUT", "/v1/channels/leat-outbox.shop", `{"kind":"stream"}`)
+	call(422, "PUT", "/v1/outboxes/shop/report", `{"waiting":-1}`)
+	call(204, "PUT", "/v1/outboxes/shop/report", `{"waiting":1,"refusedRows":[{"row":1,"channel":"q","error":"full"}],"forwardedUntil":"2020-01-01T00:00:00Z"}`)
+	call(200, "GET", "/v1/outboxes/shop", "")
+
 	call(201, "PUT", "/v1/relays/r", `{"topic":"t","channel":"s"}`)
 	call(200, "PUT", "/v1/relays/r", `{"table":"watermill_t","channel":"s","every":"1s","from":"earliest"}`)
 	call(409, "PUT", "/v1/relays/r", `{"topic":"t","channel":"q"}`)

@@ -110,6 +110,29 @@ var relayGauges = []gauge[queries.Relay]{
 	{"relay_failed", "1: the relay has stopped at a row that its channel refuses.", func(r *queries.Relay) float64 { return boolToFloat(r.Failure != "") }},
 }
 
+var outboxGauges = []gauge[eventstore.Outbox]{
+	{"outbox_reported", "1: a forwarder has reported at some time. With 0, the outbox has no other metrics.", func(o *eventstore.Outbox) float64 { return boolToFloat(o.ReportedAt != nil) }},
+	{"outbox_silent_seconds", "Time since the last report of a forwarder, without the time in which no broker was serving.", ifReported(func(o *eventstore.Outbox) float64 { return o.Silent.Seconds() })},
+	{"outbox_behind_seconds", "Like leat_outbox_oldest_seconds, without the time in which no broker was serving. 0 while LeatOutboxSilent fires.", ifReported(func(o *eventstore.Outbox) float64 { return alerts.OutboxBehind(o).Seconds() })},
+	{"outbox_oldest_seconds", "Age of the oldest waiting row at the last report.", ifReported(func(o *eventstore.Outbox) float64 { return o.Report.OldestSeconds })},
+	{"outbox_waiting_rows", "Committed rows that have not reached the broker.", ifReported(func(o *eventstore.Outbox) float64 { return float64(o.Report.Waiting) })},
+	{"outbox_refused_rows", "Rows that the broker refuses. Each holds back its channel.", ifReported(func(o *eventstore.Outbox) float64 { return float64(o.Report.Refused) })},
+	{"outbox_set_aside_rows", "Rows that wait for an operator, because their dedupId was used for other content.", ifReported(func(o *eventstore.Outbox) float64 { return float64(o.Report.SetAside) })},
+	{"outbox_forwarded_rows", "Rows that were forwarded so far.", ifReported(func(o *eventstore.Outbox) float64 { return float64(o.Report.Forwarded) })},
+	{"outbox_expired_rows", "Rows that have expired in the outbox so far.", ifReported(func(o *eventstore.Outbox) float64 { return float64(o.Report.Expired) })},
+	{"outbox_duplicate_rows", "Rows that the broker has taken for duplicates so far.", ifReported(func(o *eventstore.Outbox) float64 { return float64(o.Report.Duplicates) })},
+	{"outbox_unroutable_rows", "Rows that no link has taken so far.", ifReported(func(o *eventstore.Outbox) float64 { return float64(o.Report.Unroutable) })},
+}
+
+func ifReported(value func(*eventstore.Outbox) float64) func(*eventstore.Outbox) float64 {
+	return func(o *eventstore.Outbox) float64 {
+		if o.ReportedAt == nil {
+			return math.NaN()
+		}
+		return value(o)
+	}
+}
+
 var mirrorGauges = []gauge[queries.Mirror]{
 	{"mirror_lag_messages", "Mirror lag, in messages or log positions.", func(m *queries.Mirror) float64 { return float64(m.Lag) }},
 	{"mirror_lag_seconds", "Age of the oldest message or event that the target lacks.", func(m *queries.Mirror) float64 { return m.Age.Seconds() }},
@@ -313,6 +336,8 @@ func (s *server) readGauges(ctx context.Context) (metrics []prometheus.Metric, d
 	state, channels := s.collectChannelGauges(ctx, r, now)
 	collectGauges(r, relayGauges, []string{"relay"}, func() ([]queries.Relay, error) { return s.Queries.Relays(ctx) },
 		func(r *queries.Relay) []string { return []string{r.Name} })
+	collectGauges(r, outboxGauges, []string{"outbox"}, func() ([]eventstore.Outbox, error) { return s.Queries.Outboxes(ctx) },
+		func(o *eventstore.Outbox) []string { return []string{o.Name} })
 	collectGauges(r, mirrorGauges, []string{"mirror"}, func() ([]queries.Mirror, error) { return s.Queries.Mirrors(ctx) },
 		func(m *queries.Mirror) []string { return []string{m.Name} })
 	collectGauges(r, configurationGauges, nil, func() ([]api.Applied, error) {

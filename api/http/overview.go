@@ -82,6 +82,9 @@ func (s *server) getOverview(c *call) error {
 		overview.FailingQueues = append(overview.FailingQueues, alerts.ChannelOf(&f))
 	}
 	overview.Pauses = pausesOf(state)
+	for _, o := range state.Outboxes {
+		overview.Outboxes = append(overview.Outboxes, outboxOf(&o))
+	}
 	return c.respond(http.StatusOK, overview)
 }
 
@@ -149,6 +152,7 @@ func (s *server) visibleState(c *call, all *alerts.State) *alerts.State {
 		Points:       slices.DeleteFunc(all.Points, func(p eventstore.Point) bool { return !s.hasRight(c, access.Consume|access.Read, p.Stream) }),
 		Schedules:    slices.DeleteFunc(all.Schedules, func(d queries.Schedule) bool { return !s.hasRight(c, access.Publish|access.Read, d.Channel) }),
 		Exchanges:    slices.DeleteFunc(all.Exchanges, hidden),
+		Outboxes:     s.visibleOutboxes(c, all.Outboxes),
 		Progress:     all.Progress,
 		ExpiredRuns:  all.ExpiredRuns,
 		Blocked:      all.Blocked,

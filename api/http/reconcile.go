@@ -60,6 +60,11 @@ func reconciliationOf(page *queries.Reconciliation) api.Reconciliation {
 		Messages: page.Messages, Matched: page.Matched, Apart: []api.ReconciledApart{},
 		From: page.From, To: page.To, Reached: page.Reached, Dropped: page.Dropped,
 		AsOf: page.AsOf.At.UTC(), AsOfPosition: page.AsOf.Position, Behind: page.Behind, NextCursor: page.Next,
+		AwaitingOutbox: page.AwaitingOutbox,
+	}
+	for _, o := range page.Outboxes {
+		o.ForwardedUntil = utcOrNil(o.ForwardedUntil)
+		r.Outboxes = append(r.Outboxes, api.ReconciledOutbox(o))
 	}
 	r.Missing = reconciledMessages(page.Missing)
 	r.Repeated = reconciledMessages(page.Repeated)

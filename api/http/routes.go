@@ -83,6 +83,9 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{methodDelete, "/v1/relays/{name}", access.Operate, s.deleteRelay, deleteRelayDoc},
 		{post, "/v1/relays/{name}/skip", access.Operate, s.skipRelay, skipRelayDoc},
 
+		{get, "/v1/outboxes/{name}", access.SignedIn, s.getOutbox, getOutboxDoc},
+		{put, "/v1/outboxes/{name}/report", access.SignedIn, s.reportOutbox, reportOutboxDoc},
+
 		{get, "/v1/mirrors", access.Read, s.listMirrors, listMirrorsDoc},
 		{put, "/v1/mirrors/{name}", access.Operate, s.declareMirror, declareMirrorDoc},
 		{get, "/v1/mirrors/{name}", access.Read, s.getMirror, getMirrorDoc},

@@ -74,6 +74,7 @@ func (d doctor) runChecks(ctx context.Context) api.Examination {
 		d.checkQueueViews(ctx)
 		d.reportIfUnserved()
 		d.checkConsumers(ctx)
+		d.checkOutboxes()
 		d.reportErrorQueues(ctx)
 		d.reportMisdatedSchedules()
 		d.reportPausedSchedules()

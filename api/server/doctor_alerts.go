@@ -119,6 +119,17 @@ func (d *doctor) checkConsumers(ctx context.Context) {
 	d.reportRetryingPoints(ctx)
 }
 
+// checkOutboxes gives each outbox a line, unless an alert has one for it.
+func (d *doctor) checkOutboxes() {
+	const name = "outboxes"
+	d.reportAlerts(name)
+	for _, o := range d.alertState.Outboxes {
+		if state := alerts.OutboxState(&o); state == "unreported" || state == "ok" && o.Report.SetAside == 0 {
+			d.pass(name, "%s", alerts.DescribeOutbox(&o))
+		}
+	}
+}
+
 // reportHeldKeys reports whether any point holds keys. It adds only notices, because the alerts of the parking queue tell when a
 // repair is overdue.
 func (d *doctor) reportHeldKeys() (found bool) {

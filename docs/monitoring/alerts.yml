@@ -154,6 +154,25 @@ groups:
         annotations:
           summary: The schedule {{ $labels.schedule }} has skipped its runs for {{ $value | humanizeDuration }}, because one keeps failing in the queue {{ $labels.queue }}.
 
+      - alert: LeatOutboxSilent
+        expr: max by (outbox) (leat_outbox_silent_seconds) > 60
+        labels: {severity: warning}
+        annotations:
+          summary: No forwarder of the outbox {{ $labels.outbox }} has reported for {{ $value | humanizeDuration }}. Check that leat outbox run is running.
+
+      - alert: LeatOutboxBehind
+        expr: max by (outbox) (leat_outbox_behind_seconds) > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A row of the outbox {{ $labels.outbox }} has waited for {{ $value | humanizeDuration }}. leat outbox status says why.
+
+      - alert: LeatOutboxRowsSetAside
+        expr: max by (outbox) (leat_outbox_set_aside_rows) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The outbox {{ $labels.outbox }} has set {{ $value }} rows aside. leat outbox status lists them.
+
       - alert: LeatLogHeldBack
         expr: max(leat_log_settled_held_seconds) > 60
         labels: {severity: warning}

@@ -23,7 +23,7 @@ var (
 	// Tables with a fixed number of rows, either in total or per existing object. A row of key_spans is deleted along
 	// with its key_pages.
 	bounded = strings.Fields(`access archive_erasures archive_restore archiver brokers checkpoints configuration consumer_orders format1_log home key_spans lease_heartbeats
-		links log_begin log_identity log_origin mirrors nightly_archives nightly_erasures notifications passwords permissions point_cursors points projections queue_depths queue_floors queue_sizes queue_uses relays
+		links log_begin log_identity log_origin mirrors nightly_archives nightly_erasures notifications outboxes passwords permissions point_cursors points projections queue_depths queue_floors queue_sizes queue_uses relays
 		route_versions schedules schema_versions sessions settled slow_commits sql_functions stream_heads streams tickets topology_writer unplaced users
 		vhosts views_alive channel_totals statistics_bounds witness erasure_count default_exchange_minutes`)
 

@@ -28,6 +28,7 @@ async function fill(broker: Broker): Promise<string[]> {
       parcels: { policy: { deadLetterTo: 'errors', deadLetterKeep: false } },
       accounts: { kind: 'stream', policy: { versioned: true } },
       shop: { kind: 'exchange', type: 'fanout' },
+      'leat-outbox.shop': { kind: 'stream' },
     },
     links: [{ source: 'shop', target: 'orders' }],
     points: [{ stream: 'accounts', point: 'balances', partitions: 2 }],

@@ -162,6 +162,24 @@ var Rules = []Rule{
 		channelLabel: "queue", threshold: noProgressThreshold,
 	},
 	{
+		Name:    "LeatOutboxSilent", // fires without delay: the gauge has measured the time
+		Expr:    exceedsExpr("outbox", "outbox_silent_seconds", outboxThreshold),
+		Summary: "No forwarder of the outbox {{ $labels.outbox }} has reported for {{ $value | humanizeDuration }}. Check that leat outbox run is running.",
+		title:   "Outboxes are silent", doctorCheck: "outboxes", find: silentOutboxes, threshold: outboxThreshold,
+	},
+	{
+		Name: "LeatOutboxBehind", For: time.Minute, // a forwarder that was stopped may report old rows once, before it sends them
+		Expr:    exceedsExpr("outbox", "outbox_behind_seconds", outboxThreshold),
+		Summary: "A row of the outbox {{ $labels.outbox }} has waited for {{ $value | humanizeDuration }}. leat outbox status says why.",
+		title:   "Outboxes are blocked or behind", doctorCheck: "outboxes", find: laggingOutboxes, threshold: outboxThreshold,
+	},
+	{
+		Name:    "LeatOutboxRowsSetAside", // fires without delay: the rows stay until an operator acts
+		Expr:    "max by (outbox) (leat_outbox_set_aside_rows) > 0",
+		Summary: "The outbox {{ $labels.outbox }} has set {{ $value }} rows aside. leat outbox status lists them.",
+		title:   "Outboxes have set rows aside", doctorCheck: "outboxes", find: outboxesWithRowsSetAside,
+	},
+	{
 		Name:    "LeatLogHeldBack",
 		Expr:    fmt.Sprintf("max(leat_log_settled_held_seconds) > %.0f", logBlockedThreshold.Seconds()),
 		Summary: "An open transaction has held back the readers of the log for {{ $value | humanizeDuration }}.",

@@ -22,6 +22,7 @@ type State struct {
 	Points      []eventstore.Point
 	Mirrors     []queries.Mirror
 	Relays      []queries.Relay
+	Outboxes    []eventstore.Outbox
 	Schedules   []queries.Schedule
 	Projections []queries.Projection
 	Exchanges   []queries.Routing
@@ -42,7 +43,7 @@ type State struct {
 // Read reads the state of a database. With partial, it reads only the head of each queue instead of counting all
 // messages.
 func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error) {
-	var errs [12]error
+	var errs [13]error
 	s := State{Partial: partial}
 	backlogs := q.Backlogs
 	if partial {
@@ -66,6 +67,7 @@ func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error)
 	s.ExpiredRuns, errs[9] = q.ExpiredRuns(ctx)
 	s.Expectations, errs[10] = ReadExpectations(ctx, q)
 	s.Blocked, errs[11] = ReadBlocked(ctx, q, s.Schedules, s.Status.Now)
+	s.Outboxes, errs[12] = q.Outboxes(ctx)
 	if err := cmp.Or(errs[:]...); err != nil {
 		return nil, err
 	}

@@ -21,6 +21,8 @@ type horizon struct {
 	Seen   domain.Position `json:"s"`
 	Now    int64           `json:"n"` // time of the cutoff position, Judged, in Unix microseconds
 	Behind string          `json:"b,omitempty"`
+
+	endsEarly bool // Seen is not the end of the log; known only for the first page
 }
 
 const timeAtSQL = `-- queries.timeAt
@@ -68,6 +70,7 @@ func clampToCausesIndex(ctx context.Context, db *history.Database, bounds Bounds
 	}
 	half, err := endOfFirstNEvents(ctx, db, history.Range{Low: indexed + 1, High: seen}, bounds.UnindexedEvents/2)
 	h.Seen = seen
+	h.endsEarly = true
 	if half < h.Judged {
 		h.Judged = half
 		h.Behind = history.LagReasonProjection

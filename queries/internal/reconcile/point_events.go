@@ -90,24 +90,21 @@ cross join lateral (
 order by e.position desc
 limit $5`
 
-func (l *liveEffectLog) streamProgress(ctx context.Context, c *channelIncarnation) (*streamProgress, error) {
+func (l *liveEffectLog) streamProgress(ctx context.Context, c *channelIncarnation, cutoff domain.Position) (*streamProgress, error) {
 	s := &streamProgress{points: map[string]*pointProgress{}}
 	sought := soughtCursors{}
 	_, err := stmt.WithGenericPlan(ctx, l.db.Pool, func(row pgx.CollectableRow) (name string, err error) {
-		var (
-			p       pointProgress
-			changed bool
-		)
-		err = row.Scan(&name, &p.match, &changed, &p.next, &s.firstOffset)
-		if changed {
+		var p pointProgress
+		err = row.Scan(&name, &p.match, &p.changedSince, &p.next, &s.firstOffset)
+		if p.changedSince {
 			clear(p.next)
 			sought[name] = allPartitions(&p)
 		}
 		s.points[name] = &p
 		return name, err
-	}, streamPointsSQL, c.id, l.cutoff)
+	}, streamPointsSQL, c.id, cutoff)
 	for _, part := range slices.Backward(l.partitionRanges) {
-		for high := min(part.High, l.cutoff); err == nil && len(sought) > 0 && high >= part.Low; {
+		for high := min(part.High, cutoff); err == nil && len(sought) > 0 && high >= part.Low; {
 			var positions []domain.Position
 			positions, err = stmt.WithCustomPlan(ctx, l.db.Pool, func(row pgx.CollectableRow) (p domain.Position, err error) {
 				var d pointData
@@ -133,7 +130,7 @@ func allPartitions(p *pointProgress) (all []int) {
 }
 
 // streamProgress is called only for an archive alone, which has no cursors but those in its events.
-func (a *archivedEffectLog) streamProgress(_ context.Context, c *channelIncarnation) (s *streamProgress, err error) {
+func (a *archivedEffectLog) streamProgress(_ context.Context, c *channelIncarnation, cutoff domain.Position) (s *streamProgress, err error) {
 	var stream *archive.Channel
 	for found, known := range a.channels {
 		if known == c {
@@ -145,7 +142,7 @@ func (a *archivedEffectLog) streamProgress(_ context.Context, c *channelIncarnat
 		return nil, err
 	}
 	scan := func(low domain.Position, backwards bool, kinds []domain.Kind, visit func(domain.Kind, *pointData) (more bool)) error {
-		return a.Files.Scan(max(low, stream.Declared), a.cutoff, backwards, time.Time{}, time.Time{}, kinds, "", func(e *wire.Event) (bool, error) {
+		return a.Files.Scan(max(low, stream.Declared), cutoff, backwards, time.Time{}, time.Time{}, kinds, "", func(e *wire.Event) (bool, error) {
 			if e.Channel != c.name || !slices.Contains(kinds, domain.Kind(e.Kind)) {
 				return true, nil
 			}

@@ -14,23 +14,30 @@ import (
 
 // A stream has no acks. Its message is finished when each replication point that gets it has moved past it.
 
-// streamProgress says how far the replication points of a stream had come at the cutoff.
+// streamProgress says how far the replication points of a stream had come at a position.
 type streamProgress struct {
 	points      map[string]*pointProgress
 	firstOffset domain.Offset // no point can get the messages before it
 }
 
-// pointProgress is a replication point at the cutoff.
+// pointProgress is a replication point at that position.
 type pointProgress struct {
 	match *spec.Match
 	next  []domain.Offset // by partition
+
+	changedSince bool // it has a later event; never set in an archive
 }
 
-// progressOf returns the progress of a stream. It reads it once for each page.
-func (r *reconciler) progressOf(ctx context.Context, c *channelIncarnation) (s *streamProgress, err error) {
-	if s = r.streams[c]; s == nil {
-		s, err = r.tiers[len(r.tiers)-1].streamProgress(ctx, c)
-		r.streams[c] = s
+type streamAt struct {
+	stream   *channelIncarnation
+	position domain.Position
+}
+
+// progressOf returns the progress of a stream at a position. It reads it once for each page.
+func (r *reconciler) progressOf(ctx context.Context, c *channelIncarnation, at domain.Position) (s *streamProgress, err error) {
+	if s = r.streams[streamAt{c, at}]; s == nil {
+		s, err = r.tiers[len(r.tiers)-1].streamProgress(ctx, c, at)
+		r.streams[streamAt{c, at}] = s
 	}
 	return s, err
 }
@@ -44,7 +51,7 @@ func (w *effectWalk) judgeStreams(ctx context.Context) error {
 		}
 	}
 	for c, nodes := range byStream {
-		s, err := w.progressOf(ctx, c)
+		s, err := w.progressOf(ctx, c, w.cursor.Judged)
 		if err != nil {
 			return err
 		}

@@ -1,6 +1,6 @@
 // Package reconcile checks that each message in one channel has caused one in another (docs/guides/reconcile.md).
 //
-// Reading order: reconcile.go, horizon.go, sources.go, walk.go, rules.go, runs.go, points.go. The readers of events are in
+// Reading order: reconcile.go, horizon.go, sources.go, walk.go, rules.go, runs.go, points.go, outboxes.go. The readers of events are in
 // database.go, changes.go, archive.go and point_events.go, and effects.go uses them to count effects.
 package reconcile
 
@@ -53,6 +53,9 @@ type Reconciliation struct {
 	Missing, Repeated, Late []ReconciledMessage // in the order in which the messages came
 	Apart                   []ReconciledApart   // counts of messages exempt from the check, sorted by reason and channel
 
+	AwaitingOutbox int64 // those of the undecided messages whose effects may wait in an outbox
+	Outboxes       []ReconciledOutbox
+
 	From, To domain.Position // the range of positions that all pages together cover
 	Reached  domain.Position // the pages so far cover the period up to here
 	Dropped  bool            // the period would begin earlier, but retention has dropped those events
@@ -90,7 +93,7 @@ func Page(ctx context.Context, log *history.Log, bounds Bounds, f Filter) (page 
 	}
 	if err == nil {
 		err = log.Read(ctx, func(v *history.View) error {
-			r := &reconciler{Filter: &f, messageFilter: selects, cursor: c, view: v, bounds: bounds, streams: map[*channelIncarnation]*streamProgress{}}
+			r := &reconciler{Filter: &f, messageFilter: selects, cursor: c, view: v, bounds: bounds, streams: map[streamAt]*streamProgress{}}
 			err := r.run(v.ScanContext(ctx))
 			page = r.page
 			return err
@@ -128,8 +131,15 @@ func beginReconcile(ctx context.Context, log *history.Log, bounds Bounds, f *Fil
 		return c, err
 	}
 	err = log.ReadEnd(ctx, func(db *history.Database) error {
-		c.horizon, err = liveHorizon(ctx, db, bounds)
-		return err
+		outboxes, err := db.Store.Outboxes(ctx) // first, so that the horizon covers all that they have reported as forwarded
+		if err != nil {
+			return err
+		}
+		if c.horizon, err = liveHorizon(ctx, db, bounds); err != nil {
+			return err
+		}
+		c.Outboxes = outboxMarks(outboxes, f.MayRead)
+		return placeOutboxMarks(ctx, db, &c.horizon, c.Outboxes)
 	}, func(a *history.Archive) error {
 		c.horizon, err = archivedHorizon(a)
 		return err
@@ -175,7 +185,7 @@ type reconciler struct {
 	view           *history.View
 	tiers          []storageTier // the archive and the live log, in position order
 	targetArrivals []arrival     // the target channel's messages published within this page's positions, in order
-	streams        map[*channelIncarnation]*streamProgress
+	streams        map[streamAt]*streamProgress
 	visitedCount   int
 	bounds         Bounds
 	page           Reconciliation
@@ -201,6 +211,7 @@ func (r *reconciler) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	r.listUnreportedOutboxes()
 	c.Next = last + 1
 	c.After = 0
 	if judged < len(messages) {
@@ -278,6 +289,9 @@ func (r *reconciler) classify(m *arrival, n *effectNode, runs *messageRuns) {
 		r.countExempt(exemption{exemptRecalled, r.Source})
 	case n.keepsEffect:
 		p.Matched++
+	case r.awaitsOutbox(m, n):
+		p.AwaitingOutbox++
+		r.countExempt(exemption{rank: exemptUndecided})
 	default:
 		p.Missing = append(p.Missing, reconciledMessageOf(m, n))
 	}
@@ -313,6 +327,8 @@ type reconcileCursor struct {
 	Dropped bool             `json:"d,omitempty"`
 	Next    domain.Position  `json:"p"`
 	After   domain.MessageID `json:"a,omitempty"` // within the event at Next, the last message already checked
+
+	Outboxes []outboxMark `json:"o,omitempty"`
 }
 
 func (c *reconcileCursor) setRange(r history.Range) {

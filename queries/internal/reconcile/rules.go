@@ -32,6 +32,7 @@ type effectNode struct {
 	copyOf             *effectNode // the message that it copies or corrects, if the walk has it
 	state              record.State
 	statePosition      domain.Position // the event that has set the state
+	lastChange         domain.Position // when it or a descendant last changed, as far as the outboxes need to know; see dateMessages
 	historyEnd         domain.Position // after this position, the message can have no events except republishes
 	evicted            bool            // a full queue has evicted it
 	deadLettered       bool            // it left its queue as a dead letter, without a user's action, or a replication point has parked it

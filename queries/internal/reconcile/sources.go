@@ -32,8 +32,8 @@ type effectLog interface {
 	eachStateChange(ctx context.Context, c *channelIncarnation, nodes []*effectNode, deliveries bool, visit func(*record.Event)) error
 	// channelOf returns a message's channel. All messages of one channel get the same pointer.
 	channelOf(ctx context.Context, m *arrival) (*channelIncarnation, error)
-	// streamProgress returns where the replication points of a stream stood at the cutoff.
-	streamProgress(ctx context.Context, c *channelIncarnation) (*streamProgress, error)
+	// streamProgress returns where the replication points of a stream stood at the cutoff, or at an earlier one.
+	streamProgress(ctx context.Context, c *channelIncarnation, cutoff domain.Position) (*streamProgress, error)
 	// checkUnchanged returns an error if events or cause-effect pairs may have been removed while they were read.
 	checkUnchanged(ctx context.Context) error
 }

@@ -94,7 +94,7 @@ func (w *effectWalk) run(ctx context.Context, batch []arrival) error {
 		return err
 	}
 	w.propagateResults()
-	return nil
+	return w.dateMessages(ctx)
 }
 
 // readTargetWithdrawals finds out which messages in the target channel were withdrawn, and whether a consumer got them before.

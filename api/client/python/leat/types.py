@@ -1745,11 +1745,62 @@ class Omission(TypedDict):
     """retention, period (the default one), archive (it cannot be read), limit, gap, rights or unsupported; later releases may add others"""
 
 
+class Outbox(TypedDict):
+    at: str
+    """time by the database's clock"""
+    name: str
+    report: NotRequired[OutboxReport]
+    """the last one"""
+    reportedAt: NotRequired[str]
+    state: Literal["ok", "unreported", "silent", "blocked", "behind"]
+    """unreported: no forwarder has ever reported. The last three raise an alert"""
+    stream: str
+    """where its forwarders record their batches"""
+    version: int
+    """number of batches that the stream has recorded"""
+
+
 class OutboxCall(TypedDict):
     at: str
     """time of the call. The event has it as calledAt, and the message in the header leat-outbox-time"""
     client: NotRequired[str]
     """name of the client. The actor becomes the producer, a slash and this name, and the message gets it in the header leat-outbox-client"""
+
+
+class OutboxReport(TypedDict):
+    duplicates: NotRequired[int]
+    """rows that the broker has taken for duplicates so far"""
+    expired: NotRequired[int]
+    """rows that have expired in the outbox so far"""
+    failure: NotRequired[str]
+    """why the last attempt of a forwarder has failed, unless a row was the cause; only for a user who may read all channels"""
+    forwarded: NotRequired[int]
+    """rows that were forwarded so far"""
+    forwardedUntil: NotRequired[str]
+    """every row that was written before this time, by the broker's clock, has left the outbox; absent if no forwarder could tell yet"""
+    oldestSeconds: NotRequired[float]
+    """age of the oldest of them"""
+    refused: NotRequired[int]
+    """waiting rows that the broker refuses; each holds back its channel"""
+    refusedRows: NotRequired[list[OutboxRow]]
+    """the first of them"""
+    setAside: NotRequired[int]
+    """rows that wait for an operator, because their dedupId was used for other content"""
+    setAsideRows: NotRequired[list[OutboxRow]]
+    """the first of them"""
+    unroutable: NotRequired[int]
+    """rows that no link has taken so far"""
+    waiting: NotRequired[int]
+    """committed rows that have not reached the broker, without those that are set aside"""
+
+
+class OutboxRow(TypedDict):
+    channel: NotRequired[str]
+    """absent if the user has no right on it"""
+    error: NotRequired[str]
+    """absent if the user may not read the channel"""
+    row: int
+    """its ID in the outbox"""
 
 
 class Overview(TypedDict):
@@ -1780,6 +1831,8 @@ class Overview(TypedDict):
     """up to 10 replication points and mirrors that are behind, the oldest unread message first"""
     managed: NotRequired[list[str]]
     """the channels with a finding or with dead letters that the last applied configuration lists; applying it again resets settings that were changed by hand"""
+    outboxes: NotRequired[list[Outbox]]
+    """all outboxes whose streams the user may read, by name"""
     pausedSchedules: NotRequired[list[str]]
     """the names of all paused schedules"""
     pauses: NotRequired[list[Pause]]
@@ -2476,6 +2529,17 @@ class ReconciledMessage(TypedDict):
     took: NotRequired[str]
     """time until the first of them"""
 
+
+class ReconciledOutbox(TypedDict):
+    forwardedUntil: NotRequired[str]
+    """every row that was written before this time has left it; absent if that is not known"""
+    messages: int
+    """undecided messages whose effects it may have"""
+    name: NotRequired[str]
+    """absent for the outboxes whose streams the user may not read"""
+    reported: bool
+    """false: it has never reported, so it makes no message undecided"""
+
 Reconciliation = TypedDict(
     "Reconciliation",
     {
@@ -2485,6 +2549,8 @@ Reconciliation = TypedDict(
         "asOf": "str",
         # and at this position
         "asOfPosition": "int",
+        # those of the undecided messages that have finished after the time up to which an outbox has reported everything as forwarded
+        "awaitingOutbox": "NotRequired[int]",
         # why later events are not judged: a transaction is open, or the projection causes is far behind
         "behind": "NotRequired[Literal[\"transaction\", \"projection\"]]",
         # no effect: it was cancelled, purged, erased while it waited, or deleted with its channel
@@ -2507,6 +2573,8 @@ Reconciliation = TypedDict(
         "missing": "list[ReconciledMessage]",
         # absent on the last page; a page before that may have no messages
         "nextCursor": "NotRequired[str]",
+        # the outboxes that may have their effects and, if messages are missing, those that have never reported
+        "outboxes": "NotRequired[list[ReconciledOutbox]]",
         # the pages so far cover the period up to this position
         "reached": "int",
         # a recall has run it again. Its last run is checked instead: as a message of its own or, if that is outside the period, under its id
@@ -2515,7 +2583,7 @@ Reconciliation = TypedDict(
         "repeated": "list[ReconciledMessage]",
         # last position of the period that is judged; less than from if there is none
         "to": "int",
-        # it has stopped in a channel that the user may not read, has too many descendants, or the filter cannot be tested, because it is erased or its headers have left the log
+        # its effect may wait in an outbox, or it has stopped in a channel that the user may not read, has too many descendants, or the filter cannot be tested, because it is erased or its headers have left the log
         "undecided": "int",
         # no effect yet: the message, or one that it led to, is still in a queue, or ahead of a replication point of its stream
         "underWay": "int",
@@ -2658,9 +2726,9 @@ class Remains(TypedDict):
 class Remnant(TypedDict):
     detail: str
     """what is there, and what to do about it"""
-    kind: Literal["seal", "schedule", "declaration", "mirror", "relay", "statistics", "archive", "backup"]
+    kind: Literal["seal", "schedule", "declaration", "mirror", "relay", "outbox", "point", "statistics", "archive", "backup"]
     name: NotRequired[str]
-    """of the schedule, declaration, mirror, relay, or continuous or nightly archive; of a seal: the field that it keeps"""
+    """of the schedule, declaration, mirror, relay, outbox, or continuous or nightly archive; of a point: stream/point; of a seal: the field that it keeps"""
 
 Republish = TypedDict(
     "Republish",

@@ -10,6 +10,7 @@ import { SpanChoice, useTime } from '../ui/past'
 import { Facts } from '../ui/table'
 import { Ago, Card, ChannelLink, Figure } from '../ui/value'
 import { Verdict } from './overview_alerts'
+import { Outboxes } from './overview_outboxes'
 import { problemsOf } from './overview_problems'
 import { Backlogs, Lags } from './overview_tables'
 import { Expected } from './overview_trouble'
@@ -59,6 +60,7 @@ export default function Overview() {
             <Expected of={overview} problems={expected} all={allExpected} onAll={setAllExpected} />
             <Backlogs of={overview} listed={[...troubled, ...expected]} />
             <Lags of={overview} />
+            <Outboxes of={overview} />
           </>
         )}
       </Response>

@@ -23,6 +23,13 @@ const counts = {
 
 type Difference = Schemas['ReconciledMessage'] & { kind: (typeof kinds)[number] }
 
+function remarkOn({ name, reported }: Schemas['ReconciledOutbox']): string {
+  const outbox = name ? `the outbox ${name}` : 'an outbox that you may not read'
+  return reported
+    ? ` The effects of undecided messages may wait in ${outbox}.`
+    : ` Missing effects may wait in ${outbox}, which has never reported.`
+}
+
 async function reconcile(body: Schemas['ReconcileRequest'], signal: AbortSignal) {
   const pages: Schemas['Reconciliation'][] = []
   const differences: Difference[] = []
@@ -33,7 +40,8 @@ async function reconcile(body: Schemas['ReconcileRequest'], signal: AbortSignal)
     cursor = page.nextCursor
     if (!cursor || differences.length >= most) {
       const total = (field: keyof typeof counts | 'messages') => pages.reduce((sum, p) => sum + (p[field] ?? 0), 0)
-      return { total, last: page, differences: differences.sort((a, b) => a.messageId - b.messageId) }
+      const outboxes = [...new Set(pages.flatMap((p) => p.outboxes ?? []).map(remarkOn))]
+      return { total, outboxes, last: page, differences: differences.sort((a, b) => a.messageId - b.messageId) }
     }
   }
 }
@@ -55,13 +63,13 @@ export default function Reconcile({ channel: { name: source } }: { channel: Sche
   })
   const report = target && (
     <Response of={result}>
-      {({ total, last, differences }) => {
+      {({ total, outboxes, last, differences }) => {
         const listed = differences.slice(0, most)
         // With a deadline, a missing message may still be under way, and a recall would run it twice.
         const missing = within ? [] : listed.filter((m) => m.kind === 'missing').map((m) => m.messageId)
         return (
           <>
-            <Note kind={differences.length > 0 ? 'warn' : total('messages') > 0 ? 'good' : 'plain'}>
+            <Note kind={differences.length + outboxes.length > 0 ? 'warn' : total('messages') > 0 ? 'good' : 'plain'}>
               {many(total('messages'), 'message')} checked, with {many(differences.length, 'difference')}.
               {(last.nextCursor || listed.length < differences.length) && (
                 <>
@@ -69,6 +77,7 @@ export default function Reconcile({ channel: { name: source } }: { channel: Sche
                   These are the first {listed.length}; <code>leat reconcile</code> lists all.
                 </>
               )}
+              {outboxes.join('')}
               {last.dropped && ' Retention has dropped the beginning of the period.'}
               {last.behind === 'transaction' && ' The newest events are not checked: a transaction is still open.'}
               {last.behind === 'projection' && ' The newest events are not checked: the projection causes is behind.'}

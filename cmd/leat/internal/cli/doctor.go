@@ -47,6 +47,7 @@ func doctorCommand(c *cli) *cobra.Command {
 			"  brokers      a broker that hangs; with --database-url, a notice if none is alive\n" +
 			"  queues       alerts about queues and exchanges; dead letters, open circuits, and poison, forwarded, dropped or unroutable messages are only notices\n" +
 			"  readers      alerts about points, projections, relays, mirrors and schedules; an expired run, and a point that has been retrying for 2 minutes, are notices\n" +
+			"  outboxes     an outbox that has been blocked, behind or silent for a minute, or has set rows aside\n" +
 			"  schedules    a schedule whose next run was set by a clock that was ahead; a paused schedule is a notice\n" +
 			"  flows        a chain of causes that has grown by 100 messages within five minutes\n" +
 			"  disk         low disk space\n" +

@@ -36,7 +36,7 @@ const exitCodesHelp = `Exit codes:
   2    wrong usage; nothing was tried
   3    verify: the queue views differ from the log, or the log, a proof or an archive differs from its seals; config plan: there are changes; reconcile: there are differences; outbox status: rows are stuck, or a forwarder fails
   4    nothing found: poll got no message, there is no such channel or message, or there are no seals to verify
-  5    incomplete: a list lacks something that no flag of yours has excluded. Partly done: some receipts, ids, or messages of --partial were refused, or a full queue had no room for some; config plan: some changes are impossible; config import: an exchange, a queue or a binding was left out; erase: the next leat archive has to finish the erasure; archive --takeover: an archive could not be read
+  5    incomplete: a list lacks something that no flag of yours has excluded; reconcile: effects may wait in an outbox. Partly done: some receipts, ids, or messages of --partial were refused, or a full queue had no room for some; config plan: some changes are impossible; config import: an exchange, a queue or a binding was left out; erase: the next leat archive has to finish the erasure; archive --takeover: an archive could not be read
   130  interrupted
   141  the output is a pipe that its reader has closed`
 

@@ -15,10 +15,12 @@ import (
 
 var errUnreconciled = &exitError{exitDifferent, "there are differences: leat trace MESSAGE --flow shows what a message has caused"}
 
+var errAwaitingOutbox = &exitError{exitRefused, "some effects may still wait in an outbox: run the command again once it is forwarded, or leave out the newest messages with --until"}
+
 const reconcileHelp = "Check that each message of the source has caused exactly one message in the target, directly or through copies and\n" +
 	"other channels, and list those whose effect is missing, repeated or late. A message is due when it is finished, or older\n" +
 	"than --within. Dead, cancelled and expired messages, and those still under way, are counted apart.\n" +
-	"Exit code 3: there are differences.\n\n" +
+	"Exit code 3: there are differences. Exit code 5: there are none, but some messages could not be judged yet.\n\n" +
 	"  - A message is finished when it, and all that it has led to, was acked, discarded, dropped by a full queue, or\n" +
 	"    routed by an exchange. In a stream, it is finished when each replication point that gets it has moved past it,\n" +
 	"    or retention has trimmed it. A message that a point has parked counts as dead.\n" +
@@ -50,7 +52,10 @@ const reconcileHelp = "Check that each message of the source has caused exactly 
 	"    100,000 events.\n" +
 	"  - You need the read right on the channels that you name. Other channels are followed too, but the result shows\n" +
 	"    neither their names nor the states of their messages, apart from whether these have finished.\n" +
-	"  - A message is undecided if it has more than 100,000 descendants or 1,000 generations of them, unless those\n" +
+	"  - A message without an effect is undecided if it has finished after the time up to which an outbox has\n" +
+	"    reported everything as forwarded. An outbox that has never reported is only named. With --archive, no\n" +
+	"    outbox is known.\n" +
+	"  - A message is also undecided if it has more than 100,000 descendants or 1,000 generations of them, unless those\n" +
 	"    that were followed settle the matter. --via helps here too. So is a copy whose headers the filter needs, if\n" +
 	"    retention has dropped its origin."
 
@@ -134,6 +139,9 @@ func (c *call) reconcile(request api.ReconcileRequest) error {
 	if total.differenceCounts != [3]int64{} {
 		return errUnreconciled
 	}
+	if total.AwaitingOutbox > 0 {
+		return errAwaitingOutbox
+	}
 	return nil
 }
 
@@ -168,6 +176,14 @@ func (t *reconcileTotal) add(page api.Reconciliation) {
 	page.Recalled += t.Recalled
 	page.Withdrawn += t.Withdrawn
 	page.Undecided += t.Undecided
+	page.AwaitingOutbox += t.AwaitingOutbox
+	for _, o := range t.Outboxes {
+		if i := slices.IndexFunc(page.Outboxes, func(p api.ReconciledOutbox) bool { return p.Name == o.Name && p.Reported == o.Reported }); i >= 0 {
+			page.Outboxes[i].Messages += o.Messages
+		} else {
+			page.Outboxes = append(page.Outboxes, o)
+		}
+	}
 	order := func(a, b api.ReconciledApart) int {
 		return cmp.Or(cmp.Compare(a.Reason, b.Reason), cmp.Compare(a.Channel, b.Channel))
 	}
@@ -236,10 +252,27 @@ func (t *reconcileTotal) warnIfIncomplete(w io.Writer, request *api.ReconcileReq
 	if t.Messages == 0 {
 		fmt.Fprintf(w, "leat: nothing was checked: %s has no such message up to %s\n", request.Source, cellText(t.AsOf))
 	}
-	if t.Undecided > 0 {
-		fmt.Fprintf(w, "leat: %d of %d messages are not judged: they lead to a channel that you may not read or beyond a limit, or have lost what the filter tests, as by an erasure\n", t.Undecided, t.Messages)
+	if others := t.Undecided - t.AwaitingOutbox; others > 0 {
+		fmt.Fprintf(w, "leat: %d of %d messages are not judged: they lead to a channel that you may not read or beyond a limit, or have lost what the filter tests, as by an erasure\n", others, t.Messages)
+	}
+	for _, o := range t.Outboxes {
+		fmt.Fprintln(w, "leat:", t.outboxWarning(o))
 	}
 	if t.UnderWay > 0 && request.Within == nil {
 		fmt.Fprintln(w, "leat: messages that wait for a consumer or a replication point are under way, and become due only with --within")
 	}
+}
+
+func (t *reconcileTotal) outboxWarning(o api.ReconciledOutbox) string {
+	outbox := "the outbox " + terminalSafe(o.Name)
+	if o.Name == "" {
+		outbox = "an outbox that you may not read"
+	}
+	if !o.Reported {
+		return outbox + " has never reported, so missing effects may wait there: check leat outbox status before you recall anything"
+	}
+	if o.ForwardedUntil != nil {
+		outbox += ", which is forwarded up to " + cellText(*o.ForwardedUntil)
+	}
+	return fmt.Sprintf("%d of %d messages are undecided: their effects may wait in %s", o.Messages, t.Messages, outbox)
 }

@@ -71,6 +71,39 @@ func TestReconcileJoinsPages_Long(t *testing.T) {
 	require.Contains(t, table, "6 (3 in billing, 1 in q, 1 in q1, 1 in q2)")
 }
 
+func TestReconcileNamesOutboxes(t *testing.T) {
+	t.Parallel()
+	page := api.Reconciliation{
+		Messages: 2, Undecided: 2, AwaitingOutbox: 2, From: 1, To: 9, Outboxes: []api.ReconciledOutbox{{Name: "shop", Reported: true, Messages: 2}},
+	}
+	run := func(last api.Reconciliation) clitest.Result {
+		broker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			var request api.ReconcileRequest
+			assert.NoError(t, json.NewDecoder(r.Body).Decode(&request))
+			response := last
+			if request.Cursor == "" {
+				response = page
+				response.NextCursor = "last"
+			}
+			assert.NoError(t, json.NewEncoder(w).Encode(response))
+		}))
+		defer broker.Close()
+		return command(t.Context(), "", "reconcile", "orders", "invoices", "--field", "missing.messageId", "--url", broker.URL)
+	}
+
+	got := run(page)
+	require.Equal(t, exitRefused, got.Code, got.Errs)
+	require.Empty(t, got.Out)
+	require.Contains(t, got.Errs, "4 of 4 messages are undecided: their effects may wait in the outbox shop\n")
+	require.NotContains(t, got.Errs, "beyond a limit")
+
+	got = run(api.Reconciliation{Messages: 1, Missing: []api.ReconciledMessage{{MessageID: 7}}, Outboxes: []api.ReconciledOutbox{{Name: "old"}}})
+	require.Equal(t, exitDifferent, got.Code, got.Errs)
+	require.Equal(t, "7\n", got.Out)
+	require.Contains(t, got.Errs, "the outbox old has never reported")
+	require.Contains(t, got.Errs, "the outbox shop")
+}
+
 // leat reconcile warns about messages that it could not check, because exit status 0 alone would suggest a complete
 // check.
 func TestReconcileWarnsOfWhatItHasNotJudged(t *testing.T) {

@@ -20,6 +20,7 @@
 //
 // schema.sql is the application's side. forwarder.go has the loop, batch.go steps 1 and 3, and ledger.go step 2. backlog.go finds
 // the rows, order.go chooses those of a batch, and doorbell.go waits for them. status.go and set_aside.go have what an operator does.
+// report.go tells the broker what waits, with the help of open_transactions.go.
 //
 // # Stored data
 //

@@ -52,6 +52,9 @@ func Run(ctx context.Context, config Config) error {
 	var fatal error
 	running, stop := context.WithCancel(ctx)
 	defer stop()
+	stopReports := func() {}
+	defer func() { stopReports() }()
+	f.onStart = func() { stopReports = startReports(running, f.Config) }
 	task := supervise.Task{Name: "outbox " + f.Name, Logger: f.Logger, Backoff: failureBackoff}
 	task.Repeat(running, func(running context.Context) (time.Duration, error) {
 		if f.idle {
@@ -85,6 +88,7 @@ type forwarder struct {
 	conn     *pgx.Conn
 	doorbell *doorbell
 	backlog  backlog
+	onStart  func() // optional: called when the ledger has been verified for the first time
 
 	started  bool      // the ledger has been verified once
 	verified bool      // nothing has failed since it was verified
@@ -188,6 +192,9 @@ func (f *forwarder) verify(ctx context.Context) (progress, error) {
 			f.Logger.Info("forwarding the outbox", "name", f.Name, "stream", f.ledger.stream)
 			if e, err := readExtent(ctx, f.conn); err == nil && !e.setsAside {
 				f.Logger.Warn("this outbox cannot set rows aside: apply the migration of leat outbox sql again")
+			}
+			if f.onStart != nil {
+				f.onStart()
 			}
 		}
 		f.started, f.verified = true, true

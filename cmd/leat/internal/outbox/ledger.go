@@ -14,15 +14,16 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
 const (
 	// ledgerPrefix and an outbox's name make the name of its stream. Each has its own, so that it needs no rights on the
 	// others, and so that retention by count never removes its last mark.
-	ledgerPrefix = "leat-outbox."
+	ledgerPrefix = eventstore.OutboxPrefix
 	// ledgerKey is not the outbox's name, which an erasure by key could match.
-	ledgerKey = "leat-outbox"
+	ledgerKey = eventstore.OutboxKey
 	// keptMarks is the stream's retention. Only the last mark is ever read.
 	keptMarks = 100
 

@@ -69,6 +69,8 @@ func metricsOf(t *testing.T) map[string]*metric {
 	broker.Leat("point", "alter", "s", "p", "--expected-wait", "1h")
 	broker.Leat("channel", "alter", "x", "--expected-alerts", "LeatUnroutable")
 	broker.Sendf("PUT /v1/log/archives/a", `{"location":"/backup","from":1,"to":1}`)
+	broker.Leat("channel", "declare", "leat-outbox.shop", "--kind", "stream")
+	broker.Sendf("PUT /v1/outboxes/shop/report", `{}`)
 	file := filepath.Join(t.TempDir(), "leat.yml")
 	clitest.WriteFile(t, file, "channels: {configured: {}}") // only an applied file can drift
 	broker.Leat("config", "apply", file)
@@ -158,7 +160,7 @@ func TestAlertsAndDashboard_Long(t *testing.T) {
 		}
 	}
 	require.NoError(t, yaml.Load([]byte(texts["../../../../docs/monitoring/alerts.yml"]), &alerts, yaml.WithKnownFields()))
-	require.Len(t, alerts.Groups[0].Rules, 34)
+	require.Len(t, alerts.Groups[0].Rules, 37)
 	for _, rule := range alerts.Groups[0].Rules {
 		query{rule.Alert, rule.Expr, rule.Annotations["summary"]}.check(t, metrics)
 		require.NotEmpty(t, rule.Annotations["summary"], rule.Alert)

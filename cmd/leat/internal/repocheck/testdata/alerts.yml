@@ -21,6 +21,9 @@ tests:
       - {series: 'leat_stream_point_unattended_seconds{instance="a", stream="s", point="p"}', values: 0+60x30}
       - {series: 'leat_archive_lag_seconds{instance="a"}', values: 0+600x30}
       - {series: 'leat_nightly_archive_holding_seconds{instance="a", archive="x", location="/backup"}', values: 86400x9 90000x20}
+      - {series: 'leat_outbox_silent_seconds{instance="a", outbox="shop"}', values: 0+60x30}
+      - {series: 'leat_outbox_behind_seconds{instance="a", outbox="shop"}', values: 0+60x30}
+      - {series: 'leat_outbox_set_aside_rows{instance="a", outbox="shop"}', values: 0x9 2x20}
       - {series: 'leat_archive_damaged_files{instance="a"}', values: 0x9 2x20}
       - {series: 'leat_database_standby_lost_seconds{instance="a"}', values: 0x9 60+60x9 604800x10}
       - {series: 'leat_archive_interval_seconds{instance="a"}', values: 3600x30}
@@ -115,6 +118,24 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations: {summary: Commits have not waited for a synchronous standby for 6m 0s.}
       - {eval_time: 21m, alertname: LeatStandbyLost}
+      - {eval_time: 1m, alertname: LeatOutboxSilent}
+      - eval_time: 2m
+        alertname: LeatOutboxSilent
+        exp_alerts:
+          - exp_labels: {severity: warning, outbox: shop}
+            exp_annotations: {summary: No forwarder of the outbox shop has reported for 2m 0s. Check that leat outbox run is running.}
+      - {eval_time: 2m, alertname: LeatOutboxBehind}
+      - eval_time: 3m
+        alertname: LeatOutboxBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, outbox: shop}
+            exp_annotations: {summary: A row of the outbox shop has waited for 3m 0s. leat outbox status says why.}
+      - {eval_time: 9m, alertname: LeatOutboxRowsSetAside}
+      - eval_time: 10m
+        alertname: LeatOutboxRowsSetAside
+        exp_alerts:
+          - exp_labels: {severity: warning, outbox: shop}
+            exp_annotations: {summary: The outbox shop has set 2 rows aside. leat outbox status lists them.}
       - {eval_time: 14m, alertname: LeatArchiveHoldsLog}
       - eval_time: 15m
         alertname: LeatArchiveHoldsLog
