@@ -2,6 +2,7 @@ package publish
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"slices"
@@ -73,10 +74,32 @@ func (m *Message) moveForeignCauses(own, named domain.LogID) {
 }
 
 // causeChannelsSQL returns the channel of each cause. It stops at the first message missing from the log, for which it
-// returns 0.
+// returns 0, and before those that precede the log's beginning.
 const causeChannelsSQL = `-- commands.causeChannels
 select array_agg(coalesce(c.channel_id, 0) order by c.n)
-from leat_core.channels_of($1, true) with ordinality c (message_id, channel_id, n)`
+from leat_core.channels_of(array(select id from unnest($1::bigint[]) id where id >= coalesce((select b.first_position from leat.log_begin b), 1)), true)
+    with ordinality c (message_id, channel_id, n)`
+
+// lostCausesSQL returns those of the causes that lie where the log has lost events: before its beginning, in a gap, or among the
+// positions that a restore has skipped. Each comes with its channel if the log has kept it, and otherwise with 0.
+const lostCausesSQL = `-- commands.lostCauses
+with lost as materialized (
+    select c.id
+    from unnest($1::bigint[]) c (id)
+    where c.id <@ (
+        select range_agg(r.range)
+        from (
+            select int8range(0, b.first_position) from leat.log_begin b
+            union all
+            select int8range(g.low, g.high, '[]') from leat.log_gaps g
+            union all
+            select int8range(least((e.data ->> 'lastPosition')::bigint + 1, e.position), e.position)
+            from unnest('{log.restored,log.advanced}'::leat.event_kind[]) kind, leat_core.log_notes(kind) e
+        ) r (range))
+)
+select array_agg(l.id), array_agg(coalesce(a.channel_id, 0))
+from lost l
+full join leat_core.arrivals(null, array(select l.id from lost l order by 1), farthest => 4096) a on a.id = l.id -- a full join prevents a nested loop plan`
 
 // maxMissingCauses limits how many lookups of CausedBy IDs may find nothing in one AMQP request, because searching the
 // log for a missing message is slow. Once the limit is reached, the unchecked IDs are dropped from CausedBy.
@@ -92,36 +115,71 @@ func (pub *Publisher) authorizeCauses(ctx context.Context, db stmt.Querier, p *s
 	}
 	ids = sortedUnique(ids)
 	slices.Reverse(ids) // newest first, so that messages dropped by retention come last
-	refused := map[domain.MessageID]bool{}
-	verdicts := map[domain.ChannelID]error{}
-	for missing := 0; len(ids) > 0 && missing < maxMissingCauses; missing++ {
-		var channels []domain.ChannelID
-		if err := stmt.QueryRow(ctx, db, causeChannelsSQL, []any{ids}, &channels); err != nil {
-			return err
-		}
-		for i, channel := range channels {
-			if _, asked := verdicts[channel]; !asked {
-				name, err := pub.causeChannel(ctx, db, channel)
-				if err != nil {
-					return err
-				}
-				verdicts[channel] = allow(name)
-			}
-			if err := verdicts[channel]; err != nil && !p.viaAMQP {
-				return err
-			} else if err != nil {
-				refused[ids[i]] = true
-			}
-		}
-		ids = ids[len(channels):]
+	channels, err := causeChannels(ctx, db, ids, p.viaAMQP)
+	if err != nil {
+		return err
 	}
-	if p.viaAMQP {
-		for _, id := range ids {
+	refused := map[domain.MessageID]bool{}
+	verdicts := map[domain.ChannelID]error{leftTheLog: nil}
+	for _, id := range ids {
+		channel := channels[id]
+		if _, asked := verdicts[channel]; !asked {
+			name, err := pub.causeChannel(ctx, db, channel)
+			if err != nil {
+				return err
+			}
+			verdicts[channel] = allow(name)
+		}
+		if err := verdicts[channel]; err != nil && !p.viaAMQP {
+			return err
+		} else if err != nil {
 			refused[id] = true
 		}
-		p.omitCauses(refused)
 	}
+	p.omitCauses(refused)
 	return nil
+}
+
+// leftTheLog stands for the channel of a cause that the log has lost. Anybody may name such a cause, because nobody can check it, and
+// its publisher may have waited in an outbox for days. It stays in the message, so that a dedup ID goes on holding for it.
+const leftTheLog domain.ChannelID = -1
+
+// causeChannels looks up the channels of causes, which have to be in descending order. The result lacks those that are no messages.
+// Unless goOn is set, it ends at the first of these.
+func causeChannels(ctx context.Context, db stmt.Querier, ids []domain.MessageID, goOn bool) (map[domain.MessageID]domain.ChannelID, error) {
+	found := make(map[domain.MessageID]domain.ChannelID, len(ids))
+	for round := 0; len(ids) > 0 && round < maxMissingCauses; round++ {
+		var channels []domain.ChannelID
+		if err := stmt.QueryRow(ctx, db, causeChannelsSQL, []any{ids}, &channels); err != nil {
+			return nil, err
+		}
+		for i, channel := range channels {
+			found[ids[i]] = channel
+		}
+		last := max(len(channels), 1) - 1
+		if round == 0 && found[ids[len(ids)-1]] == 0 {
+			if err := findLostCauses(ctx, db, ids[last:], found); err != nil {
+				return nil, err
+			}
+		}
+		if found[ids[last]] == 0 && !goOn {
+			break
+		}
+		ids = slices.DeleteFunc(slices.Clone(ids[last+1:]), func(id domain.MessageID) bool { return found[id] != 0 })
+	}
+	return found, nil
+}
+
+func findLostCauses(ctx context.Context, db stmt.Querier, ids []domain.MessageID, found map[domain.MessageID]domain.ChannelID) error {
+	var (
+		lost     []domain.MessageID
+		channels []domain.ChannelID
+	)
+	err := stmt.QueryRow(ctx, db, lostCausesSQL, []any{ids}, &lost, &channels)
+	for i, id := range lost {
+		found[id] = cmp.Or(found[id], channels[i], leftTheLog)
+	}
+	return err
 }
 
 func (pub *Publisher) causeChannel(ctx context.Context, db stmt.Querier, id domain.ChannelID) (string, error) {

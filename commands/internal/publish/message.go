@@ -24,8 +24,8 @@ const JSON = "application/json"
 //   - An ID that the log has not reached yet is refused, so a cause is always older than its effect. Leat does not look up
 //     the others, because retention may have dropped the message. An ID without a message appears in no flow.
 //   - A user with limited permissions needs the right read or consume on the channel of each cause. Leat does look those up,
-//     and refuses the whole request if a cause is foreign or no longer in the log. Over AMQP, it stores the message without
-//     those causes instead.
+//     and refuses the whole request if a cause is foreign or was never a message. Over AMQP, it stores the message without
+//     those causes instead. A cause that has left the log needs no right.
 //   - Within the dedup window, a duplicate may name other causes, and those of the first message stay. After it, a DedupID
 //     goes on holding for the causes of the first message (projections/publish/dedup_lasting.sql).
 type Message struct {

@@ -36,7 +36,8 @@ type PublishRequest struct {
 	AMQP bool
 	// Impatient uses a very short lock wait, so that one locked key does not delay the response for the other messages.
 	Impatient bool
-	// AllowCause gets the channel of each message that is named in CausedBy, or "" if the log does not have the message.
+	// AllowCause gets the channel of each message that is named in CausedBy, or "" if there is no such message.
+	// It is not asked about a message that has left the log.
 	// Its error refuses the whole request; with AMQP, it only omits that cause. nil allows all causes.
 	AllowCause func(channel string) error
 	// CauseLog is the log that the causes belong to, unless a message has the header leat-log. Default: this log.
