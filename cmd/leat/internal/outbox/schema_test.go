@@ -3,6 +3,7 @@ package outbox
 import (
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -127,4 +128,25 @@ func TestMigrationChangesNothingInTheBrokersDatabase(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, notice, "Nothing was changed")
 	require.ErrorContains(t, Run(t.Context(), Config{From: url}), "needs no outbox and no forwarder")
+}
+
+func TestUpgradeOfAnOutboxLetsPublishersPass(t *testing.T) {
+	t.Parallel()
+	a := newApp(t, dbtest.NewEmpty(t), "")
+	a.exec(`drop table leat.outbox_set_aside`)
+	open := a.begin()
+	a.publishIn(open, "q", "1")
+	migrated := make(chan error, 1)
+	go func() {
+		_, err := a.db.Exec(t.Context(), SQL)
+		migrated <- err
+	}()
+	require.Eventually(t, func() bool {
+		return len(texts(t, a.db, `select mode from pg_locks l join pg_database d on d.oid = l.database
+			where d.datname = current_database() and l.relation = 'leat.outbox'::regclass and not l.granted`)) > 0
+	}, timeout, 5*time.Millisecond)
+	a.publish("q", "2")
+	require.NoError(t, open.Commit(t.Context()))
+	require.NoError(t, <-migrated)
+	require.EqualValues(t, 2, a.status().Waiting)
 }
