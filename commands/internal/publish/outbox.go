@@ -51,7 +51,7 @@ with recursive reached (source, id) as (
 select count(*) > count(distinct r.id) from reached r`
 
 // Arrange reports whether messages to different channels of a transaction may reach the same one, and then has the publishes written in
-// the order of the request. It asks the database, because the cache may not know of a new link yet.
+// the order of the request. It asks the database, because the cache may not know of a new link yet. It also routes the messages.
 func (pub *Publisher) Arrange(ctx context.Context, publishes []*Staged) (meet bool, err error) {
 	channels := make([]domain.ChannelID, len(publishes))
 	for i, s := range publishes {
@@ -63,6 +63,12 @@ func (pub *Publisher) Arrange(ctx context.Context, publishes []*Staged) (meet bo
 	}
 	for _, s := range publishes {
 		s.submission.keepsOrder = meet
+		// PostgreSQL would take longer to route a backlog than to store it.
+		if s.routes, err = pub.route(ctx, s.submission); err != nil {
+			return false, stmt.NotExecuted(err)
+		} else if s.routes.table != nil && s.routes.table.MatchesHeaders() { // the messages still lack those of addCall
+			s.routes = routes{}
+		}
 	}
 	return meet, nil
 }

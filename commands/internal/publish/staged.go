@@ -15,6 +15,7 @@ type Staged struct {
 	publisher       *Publisher
 	submission      *submission
 	job             *publishJob // the job of the latest attempt
+	routes          routes      // computed by Arrange; otherwise the database routes
 	refused         bool
 	endSpan         func(error)
 	refundRateLimit func(error)
@@ -52,7 +53,7 @@ func (s *Staged) Refused() bool { return s.refused }
 
 // begin starts an attempt, on a copy of the submission.
 func (s *Staged) begin(input domain.MessageID) *submission {
-	s.job = &publishJob{submission: new(*s.submission)}
+	s.job = &publishJob{submission: new(*s.submission), routes: s.routes}
 	s.job.defaultCause = input
 	return s.job.submission
 }
@@ -70,6 +71,7 @@ func (s *Staged) Write(ctx context.Context, tx pgx.Tx, input domain.MessageID) (
 		}
 		p.recordResults(s.job.messageResults)
 		if p.channelGone && attempt == 0 {
+			s.job.routes = routes{}
 			if err := s.publisher.reloadChannel(ctx, p); err != nil {
 				return PublishResult{}, err
 			}
@@ -83,6 +85,9 @@ func (s *Staged) Committed() PublishResult {
 	s.submission.storedCount = s.job.storedCount
 	s.publisher.env.Metrics.Received.Add(float64(s.job.storedCount))
 	s.publisher.wakeConsumers(s.job)
+	if s.job.routesStale && s.job.table != nil {
+		s.publisher.invalidateRoutes(s.job)
+	}
 	s.publisher.logOtherContent(s.submission, s.job.outcomes)
 	return PublishResult{Messages: s.job.outcomes, Position: s.job.position}
 }

@@ -47,7 +47,8 @@ func (g *Group) Statements() (statements []stmt.Statement) {
 	slices.SortStableFunc(g.linked, byChannel)
 	for all := slices.Concat(g.unlinked, g.linked, g.ordered); len(all) > 0; {
 		n := 1
-		for n < len(all) && all[n].job.channel.ID == all[0].job.channel.ID && all[n].job.viaAMQP == all[0].job.viaAMQP {
+		for n < len(all) && all[n].job.channel.ID == all[0].job.channel.ID && all[n].job.viaAMQP == all[0].job.viaAMQP &&
+			all[n].job.table == all[0].job.table {
 			n++
 		}
 		statements = append(statements, groupStatement(all[:n]))

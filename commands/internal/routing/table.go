@@ -33,6 +33,9 @@ type Table struct {
 	hasHeaderLinks bool // some link matches headers
 }
 
+// MatchesHeaders reports whether a route may depend on the headers of a message.
+func (t *Table) MatchesHeaders() bool { return t.hasHeaderLinks }
+
 // node is a channel with its enabled links, by match type.
 type node struct {
 	id                           domain.ChannelID

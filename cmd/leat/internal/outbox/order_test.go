@@ -59,6 +59,18 @@ func TestOrder(t *testing.T) {
 		require.Len(t, f.requests, 1)
 	})
 
+	run("a new link applies to the next batch", func(t *testing.T, a *app) {
+		all, f := a.stream("all"), a.forwarder()
+		x, y := a.into(a.stream("one"), "x", fanout), a.into(all, "y", fanout)
+		a.publish(x, "0")
+		f.drain()
+		_, err := a.broker.DeclareLink(t.Context(), api.LinkSpec{Source: x, Target: all})
+		require.NoError(t, err)
+		a.alternate(120, y, x)
+		f.drain()
+		require.Equal(t, numbers(1, 120, 1), a.stored(all))
+	})
+
 	run("rows are merged however far apart their IDs are", func(t *testing.T, a *app) {
 		all, f := a.stream("all"), a.forwarder()
 		channels := []string{a.into(all, "b", fanout), a.into(all, "a", fanout)}
