@@ -34,6 +34,7 @@ const (
 
 	FrameAutoCommit   = "autoCommit"   // from a subscriber with a point
 	FrameAcceptErased = "acceptErased" // from a subscriber with a point
+	FrameAcceptTry    = "acceptTry"    // from a subscriber with a point
 )
 
 // MaxClientFrame is the greatest size of a client's frame in bytes. It is the same as for an HTTP
@@ -63,6 +64,7 @@ type SubscribedFrame struct {
 	Causes     bool            `json:"causes,omitzero" doc:"true: the broker accepts causedBy in a publish"`
 	AutoCommit bool            `json:"autoCommit,omitzero" doc:"true: on a WebSocket, the broker accepts an AutoCommitFrame"`
 	Erasures   bool            `json:"erasures,omitzero" doc:"true: on a WebSocket, the broker accepts an AcceptErasedFrame"`
+	Tries      bool            `json:"tries,omitzero" doc:"true: on a WebSocket, the broker accepts an AcceptTryFrame"`
 	Log        domain.LogID    `json:"log,omitempty" doc:"ID of the log that the offsets and message IDs belong to"`
 }
 
@@ -72,7 +74,7 @@ func SubscribedFrameOf(at domain.Subscribed) SubscribedFrame {
 		Type: FrameSubscribed, Stream: at.Stream, Epoch: at.Next.Epoch, Next: at.Next.Offset, First: at.First, End: at.End,
 		Point: at.Point, Member: at.Member, Resumed: at.Resumed, Leases: at.Leases, Reader: at.Reader,
 		Generation: at.Generation, Filtered: at.Filtered, Paused: at.Paused, Causes: true, AutoCommit: at.AutoCommit != nil,
-		PartitionCount: at.PartitionCount, Erasures: at.AcceptErased != nil, HoldKeys: at.HoldKeys,
+		PartitionCount: at.PartitionCount, Erasures: at.AcceptErased != nil, HoldKeys: at.HoldKeys, Tries: at.AcceptTry != nil,
 	}
 }
 
@@ -92,6 +94,8 @@ type HeartbeatFrame struct {
 	Paused string `json:"paused,omitempty" doc:"streams: why the point delivers no messages now; a heartbeat follows each change at once. Queues: why the queue is paused; release the messages that no handler has begun"`
 
 	WindowFull bool `json:"windowFull,omitzero" doc:"streams: true the first time that unacknowledged messages reach windowBytes; from then on, acknowledge each message when it is processed"`
+
+	Trying bool `json:"trying,omitzero" doc:"streams: true before the message at which the point has stopped. Acknowledge it as soon as it is processed, which resumes the point, or report its failure"`
 }
 
 // CommittedFrame confirms that a commit is durable. Commits in quick succession share one frame, with the offset of the
@@ -112,6 +116,13 @@ type AutoCommitFrame struct {
 // message is erased and the point has been paused, so that the client discards its whole buffer.
 type AcceptErasedFrame struct {
 	Type string `json:"type" enum:"acceptErased"`
+}
+
+// AcceptTryFrame says that the subscriber reports its failures, with a reportId. If the point has stopped at a message of a partition
+// that is new to the subscriber, it gets that message once. A failure report then leaves the point stopped, and gets point_moved.
+type AcceptTryFrame struct {
+	Type string `json:"type" enum:"acceptTry"`
+	Had  []int  `json:"had,omitempty" nullable:"false" doc:"the partitions of which the subscriber has received messages on earlier connections; without a group, the partition is 0"`
 }
 
 // ErasedFrame has the present form of unacknowledged messages that are erased. It comes before the heartbeat that ends a pause.

@@ -35,6 +35,9 @@ type Delivery struct {
 
 	CausedBy []domain.MessageID `json:"causedBy,omitempty" nullable:"false" doc:"messages that caused this one, or the origin of this copy"`
 
+	Offset  *domain.Offset `json:"offset,omitempty" doc:"of a message that a replication point has parked: the offset of its original"`
+	Version int64          `json:"version,omitempty" doc:"of a message that a replication point has parked: the version of its original, in a versioned stream"`
+
 	Suspect bool `json:"suspect,omitzero" doc:"push consumers: a consumer was lost while it had this message, so send a WorkingFrame before handling it"`
 	Alone   bool `json:"alone,omitzero" doc:"push consumers: a consumer was lost while it handled this message. Handle it alone, so that another crash counts only for its cause"`
 

@@ -138,6 +138,9 @@ type PointSpec struct {
 	SingleActive bool `json:"singleActive,omitempty" doc:"true: one reader is active, and the others wait and take over when it leaves. This also changes an existing point"`
 
 	ExpectedWait *Duration `json:"expectedWait,omitempty" doc:"how long messages may wait for this point before an alert fires; 0s: the stream's expectedWait applies. This also changes an existing point, and needs the right configure too"`
+
+	Recreate   bool   `json:"recreate,omitempty" doc:"true: create the point even if a configuration has pruned it, which is otherwise refused with point_not_found. This is for operators, not for readers"`
+	HoldKeysIn string `json:"holdKeysIn,omitempty" doc:"a FIFO queue in which the point has to hold keys. The request declares the queue, the point and its parkIn where they are missing, and a new point of one partition is single-active. It is refused if the point parks in another way, or if a configuration declares it without this queue. Only with partitions"`
 }
 
 // PointStart resets a point to a new start position.

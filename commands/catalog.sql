@@ -76,7 +76,7 @@ begin
         when 'alter_amqp' then perform leat_core.alter_amqp(name, c -> 'amqp', actor);
         when 'note_configuration' then
             perform leat_core.lock_topology();
-            "position" := leat_core.record_catalog('config.applied', null, actor, leat_core.without_changed_filters(c -> 'data'));
+            "position" := leat_core.record_catalog('config.applied', null, actor, leat_core.without_recreated_points(c -> 'data'));
         end case;
         if created and c @> '{"must_exist": true}' then
             raise exception 'What was to be declared again does not exist.' using errcode = 'LE002';

@@ -3,9 +3,59 @@ package commands
 import (
 	"context"
 
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/catalog"
+	"leat/commands/internal/check"
+	"leat/commands/internal/points"
 	"leat/commands/internal/stmt"
 	"leat/eventstore/domain"
+	"leat/eventstore/spec"
 )
+
+// Holding asks for a point that holds keys in a queue.
+type Holding struct {
+	Stream, Point, Actor string
+	Partitions           int // of a new point; 0 means 1
+	Queue                string
+	QueueRefusal         error // if not nil, the error for a queue that does not exist
+}
+
+const (
+	checkHoldingSQL = `-- commands.checkHolding
+select leat_core.check_holding($1, $2, $3)`
+	declareHoldingSQL = `-- commands.declareHolding
+select leat_core.declare_holding($1, $2, nullif($3, 0), $4, nullif($5, ''))`
+)
+
+// DeclareHolding declares the FIFO queue, the point and its parkIn where they are missing, all or none of them. It reports whether
+// the point is new. The error is point_conflict if that would change a queue, another parkIn, or a point that a file declares.
+func (b Broker) DeclareHolding(ctx context.Context, h Holding) (created bool, err error) {
+	if err := points.Check(h.Actor, h.Stream, h.Point); err != nil {
+		return false, err
+	}
+	if h.Partitions < 0 || h.Partitions > 64 {
+		var f check.Faults
+		f.Invalid(-1, "partitions", "must be from 1 to 64")
+		return false, f.Err()
+	}
+	err = catalog.Together(ctx, b.Declarations, func(tx pgx.Tx, d catalog.Declarations) error {
+		var hasQueue bool
+		if err := stmt.QueryRow(ctx, tx, checkHoldingSQL, []any{h.Stream, h.Point, h.Queue}, &hasQueue); err != nil {
+			return err
+		}
+		if !hasQueue {
+			if h.QueueRefusal != nil {
+				return h.QueueRefusal
+			}
+			if _, _, err := d.DeclareChannel(ctx, h.Actor, catalog.ChannelSpec{Name: h.Queue, Mode: spec.FIFO}); err != nil {
+				return err
+			}
+		}
+		return stmt.QueryRow(ctx, tx, declareHoldingSQL, []any{h.Stream, h.Point, h.Partitions, h.Queue, h.Actor}, &created)
+	})
+	return created, err
+}
 
 const heldKeysSQL = `-- commands.heldKeys
 select leat_core.read_held_keys($1, $2)`

@@ -112,6 +112,41 @@ begin
 end
 $$;
 
+-- Refuses a projector's wish to hold keys in a queue if somebody has decided otherwise. Returns whether the queue exists.
+create function leat_core.check_holding(stream text, point text, queue text) returns boolean
+language plpgsql stable set search_path = '' as $$
+declare
+    channel  leat.channels := leat_core.live_channel(stream, kind => 'stream');
+    p        leat.points;
+    q        leat.channels;
+    declared jsonb;
+    why      text;
+begin
+    select t.* into p from leat.points t where t.channel_id = channel.id and t.name = point;
+    select c.* into q from leat.channels c where c.name = queue and c.deleted_at is null;
+    if leat_core.holds_keys(p) and p.failures ->> 'parkIn' = queue then
+        return q.id is not null;
+    end if;
+    select f.settings into declared
+    from leat.configuration c, jsonb_array_elements(nullif(c.data #> '{configuration,points}', 'null')) f (settings)
+    where f.settings ->> 'stream' = stream and f.settings ->> 'point' = point;
+    why := case
+        when q.id is not null and q.mode is distinct from 'fifo' then
+            'that is no FIFO queue. Name another queue'
+        when declared is not null and (declared ->> 'parkIn' is distinct from queue or declared -> 'holdKeys' = 'false') then
+            format('the configuration declares the point without that. Give it parkIn: %s and holdKeys: true in the file, and apply that', queue)
+        when p.failures ->> 'parkIn' = queue then
+            'its holdKeys is off. Turn that on with leat point alter --hold-keys'
+        when p.failures ->> 'parkIn' <> '' then
+            format('it parks in %s. Name that queue, or change it with leat point alter --park-in', p.failures ->> 'parkIn')
+    end;
+    if why is not null then
+        raise exception 'Point % of stream % cannot hold keys in %, because %.', point, stream, queue, why using errcode = 'LE034', column = 'holdKeysIn';
+    end if;
+    return q.id is not null;
+end
+$$;
+
 -- Returns the keys that a point holds, for its reader.
 create function leat_core.read_held_keys(stream text, point text) returns text[]
 language plpgsql set search_path = '' as $$

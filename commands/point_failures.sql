@@ -87,6 +87,7 @@ begin
             select row(1, 1, q.id, q.mode, null, null, p.channel_id, m.message_id, m.origin_id, null, null, null, m.routing_key, null, null, actor,
                 coalesce(m.headers, '{}') || jsonb_build_object('leat-parked', jsonb_strip_nulls(
                     jsonb_build_object('stream', stream, 'point', p.name, 'offset', place, 'reason', reason, 'held', nullif(held, false),
+                        'messageId', m.message_id, 'publishedAt', to_char(m.at at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'),
                         'version', (select k.version from leat.stream_keys k where k.channel_id = p.channel_id and k.stream_offset = place)))))::leat.arrival
             from leat.channels q, leat_core.stream_messages(p.channel_id, place, 1) m
             where q.id = leat_core.parking_queue(p)), 'dead_letter', true) a
@@ -133,6 +134,7 @@ $$;
 -- after the delay, or stopped or parked. A repeated report is not counted again.
 --
 -- holds says that the point now holds the message's key. The reader may have later messages of that key, so a new generation begins.
+-- So it does after the outcome tried: a new reader's try at a stopped point has failed (replication/tries.go), and it has to wait.
 create function leat_core.count_failure(
     stream text, point text, place bigint, reason text, actor text, generation bigint default null, part integer default 0, held bigint default null,
     reader bigint default null, report bigint default null, out outcome text, out delay interval, out holds boolean
@@ -143,6 +145,7 @@ declare
     failure      jsonb := jsonb_build_object('offset', place, 'generation', p.generation);
     old_failures jsonb;
     attempts     integer;
+    summary      text;
     key          text := '';
     most_held    constant integer := 1000; -- if so many keys fail, the handler is at fault
     is_full      boolean := false;
@@ -154,11 +157,18 @@ begin
     old_failures := case when p.partitions = 1 then p.failures else p.failures -> 'partitions' -> part::text end;
     attempts := 1 + case when old_failures @> failure then (old_failures ->> 'attempts')::integer else 0 end;
     reason := left(coalesce(reason, ''), 1000);
+    summary := regexp_replace(left(reason, 180), '[[:cntrl:]]+', ' ', 'g');
     if leat_core.holds_keys(p) and attempts >= (leat_core.failure_policy(p) ->> 'maxAttempts')::integer then
         key := coalesce((select m.routing_key from leat_core.stream_messages(p.channel_id, place, 1) m), '');
         is_full := key <> '' and leat_core.count_held_keys(p) >= most_held;
     end if;
-    if p.paused <> '' then
+    if report is not null and p.failures -> 'try' = to_jsonb(p.generation) and p.paused like format('offset %s failed%%', place) then
+        outcome := 'tried';
+        p.paused := split_part(p.paused, ':', 1) || ': ' || summary;
+        p.failures := p.failures - 'try' || failure;
+        perform leat_core.renew_point(p, actor, jsonb_build_object('reason', reason, 'outcome', 'stopped'));
+        return;
+    elsif p.paused <> '' then
         outcome := 'stopped';
         return;
     elsif attempts > 1 and (old_failures ->> 'report')::bigint = report then
@@ -176,10 +186,10 @@ begin
         outcome := 'stopped';
         p.paused := format('offset %s failed%s: %s', place,
             case when is_full then format(', and %s keys are held', most_held) when p.failures ->> 'parkIn' <> '' then ', and the parking queue is gone' end,
-            regexp_replace(left(reason, 180), '[[:cntrl:]]+', ' ', 'g'));
+            summary);
     end if;
     failure := failure || jsonb_strip_nulls(jsonb_build_object('attempts', case outcome when 'retry' then attempts else 0 end, 'report', report));
-    p.failures := p.failures - 'retryAt' - 'report' || failure || jsonb_strip_nulls(jsonb_build_object(
+    p.failures := p.failures - 'retryAt' - 'report' - 'try' || failure || jsonb_strip_nulls(jsonb_build_object(
         'retryAt', extract(epoch from clock_timestamp() + delay),
         'partitions', case when p.partitions > 1 then coalesce(p.failures -> 'partitions', '{}') || jsonb_build_object(part, failure) end));
     if holds then

@@ -78,7 +78,8 @@ from leat_core.count_failure($1, $2, $3, $4, nullif($5, ''), nullif($6::bigint, 
 // point_moved if the point is at another message or in another generation, and point_taken if the lease has ended.
 //
 // If the point parks the message and holds its key, the error is point_moved too, with the subcode parked. Readers drop their
-// buffers after that error, whereas they would go on after the outcome.
+// buffers after that error, whereas they would go on after the outcome. A failed try at a stopped point gets point_moved as well,
+// because readers end after the outcome stopped.
 func (b Broker) ReportFailure(ctx context.Context, f PointFailure) (outcome string, delay time.Duration, err error) {
 	if err := points.Check(f.Actor, f.Stream, f.Point); err != nil {
 		return "", 0, err
@@ -91,6 +92,9 @@ func (b Broker) ReportFailure(ctx context.Context, f PointFailure) (outcome stri
 			"Point %s has parked offset %d, and holds its key. Discard the messages that you have received, and connect again.", f.Point, f.Offset)
 		moved.Subcode = domain.SubcodeParked
 		return "", 0, moved
+	}
+	if outcome == "tried" {
+		return "", 0, domain.NewError(domain.PointMoved, "Point %s stays stopped, because offset %d has failed again. Connect again, and wait.", f.Point, f.Offset)
 	}
 	return outcome, delay, err
 }

@@ -188,6 +188,19 @@ begin
 end
 $$;
 
+-- Makes a point that holds keys in a queue, or has an existing one do so. Returns whether the point is new.
+create function leat_core.declare_holding(stream text, point text, partitions integer, queue text, actor text) returns boolean
+language plpgsql set search_path = '' as $$
+declare
+    created boolean := (leat_core.declare_point(stream, point, partitions, 'earliest', null, null, null, actor, single => true)).created;
+begin
+    if not leat_core.holds_keys(leat_core.find_point(stream, point, false)) then
+        perform leat_core.set_failure_policy(stream, point, null, queue, null, actor, hold_keys => true);
+    end if;
+    return created;
+end
+$$;
+
 create function leat.create_point(stream text, point text, match jsonb default null) returns boolean
 language plpgsql security definer set search_path = '' as $$
 begin

@@ -78,9 +78,10 @@ begin
     end if;
     if parked is not null then
         raise exception 'Point % of stream % cannot go back to offset %, because queue % still has the parked message at offset %. '
-            'To rebuild the read model, stop its projectors and the consumers of that queue, and purge the queue and its dead letters '
+            'To rebuild the read model, stop its projectors and any other consumers of that queue, and purge the queue and its dead letters '
             '(leat purge, leat dead-letters purge, leat circuit close --all). Then empty the read model, delete its stored offsets and '
-            'the rows of that consumer''s inbox, and repeat the reset.', p.name, stream, place, p.failures ->> 'parkIn', parked
+            'the rows of that queue''s inbox (by default with `delete from leat_inbox where consumer = %`), and repeat the reset.',
+            p.name, stream, place, p.failures ->> 'parkIn', parked, quote_literal(p.failures ->> 'parkIn')
             using errcode = 'LE034', column = 'from';
     end if;
 end

@@ -12,7 +12,7 @@ import (
 func pointStatements() []string {
 	return []string{
 		declarePointSQL, findStreamSQL, resetPointSQL, pausePointSQL, deletePointSQL, commitPointsSQL,
-		joinPointSQL, acquirePartitionsSQL, releasePartitionsSQL, readCursorsSQL, heartbeatSQL, idleLeaseTimeLeftSQL, acceptResetSQL, erasedOffsetsSQL, resetOvertakenSQL,
+		beginTrySQL, resumeAfterTrySQL, joinPointSQL, acquirePartitionsSQL, releasePartitionsSQL, readCursorsSQL, heartbeatSQL, idleLeaseTimeLeftSQL, acceptResetSQL, erasedOffsetsSQL, resetOvertakenSQL,
 	}
 }
 

@@ -39,8 +39,7 @@ declare
     group_pattern text; -- the routing key pattern of the other readers
 begin
     select d.created, d.channel_id, d.epoch into created, channel_id, epoch
-    from leat_core.declare_point(stream, point, partitions, kind, start_offset, start_time, known_epoch, actor,
-        subscribing => true, single => hands_over) d;
+    from leat_core.declare_point(stream, point, partitions, kind, start_offset, start_time, known_epoch, actor, single => hands_over) d;
     if created and reconnects then
         raise exception 'Stream % has no point % any more: it was deleted, or lost in a restore. A new subscription creates it again.',
             stream, point using errcode = 'LE033';

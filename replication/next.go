@@ -96,6 +96,9 @@ func (s *Subscription) tryNextBatch(ctx context.Context) (batch domain.StreamBat
 		batch.Held = s.leases()
 		return batch, waitCondition{hasResult: reassigned}, err
 	}
+	if batch, w.hasResult, err = s.nextOfTry(ctx); err != nil || w.hasResult {
+		return batch, w, err
+	}
 	if batch, w.hasResult, err = s.nextNotice(ctx); err != nil || w.hasResult {
 		return batch, w, err
 	}
@@ -136,6 +139,9 @@ func (s *Subscription) nextNotice(ctx context.Context) (batch domain.StreamBatch
 	var reason string
 	if s.membership != nil {
 		reason = s.membership.currentPauseReason()
+	}
+	if s.try != nil && reason == s.try.stop {
+		reason = ""
 	}
 	erased, err := s.followErasures(ctx, reason == "" && s.reportedPauseReason != "")
 	if err != nil || len(erased) == 0 && reason == s.reportedPauseReason {
@@ -312,16 +318,7 @@ func (s *Subscription) advanceAndFilter(messages []*domain.StreamMessage) ([]*do
 		if !s.matchesPattern(m) {
 			return true // filtered out by the key pattern; a later commit covers it
 		}
-		sh.sentUpTo = m.Offset + 1
-		if s.hasWindow() {
-			sh.unacked.add(m.Offset)
-		}
-		if s.hasUnboundedBuffer() {
-			sh.buffered.add(m.Offset)
-		}
-		if s.request.WindowBytes > 0 {
-			sh.unacked.addSize(m.Offset, len(m.Payload)+len(m.Headers))
-		}
+		s.noteSent(partition, m)
 		if s.inConsumerGroup() {
 			leases = append(leases, domain.Lease{Partition: partition, Generation: sh.leaseID})
 		}
@@ -329,6 +326,22 @@ func (s *Subscription) advanceAndFilter(messages []*domain.StreamMessage) ([]*do
 	})
 	forgetOldest(s.partitions, maxBuffered)
 	return messages, leases
+}
+
+// noteSent records that the subscriber gets a message of one of its partitions. The caller holds mu.
+func (s *Subscription) noteSent(partition int, m *domain.StreamMessage) {
+	s.hadPartitions[partition] = true
+	sh := s.partitions[partition]
+	sh.sentUpTo = m.Offset + 1
+	if s.hasWindow() {
+		sh.unacked.add(m.Offset)
+	}
+	if s.hasUnboundedBuffer() {
+		sh.buffered.add(m.Offset)
+	}
+	if s.request.WindowBytes > 0 {
+		sh.unacked.addSize(m.Offset, len(m.Payload)+len(m.Headers))
+	}
 }
 
 // partitionFor returns the partition of a message. The second result is nil if the message is another member's, was passed

@@ -55,6 +55,7 @@ func (s *Subscription) join(ctx context.Context) error {
 	s.subscribedReply.Leases = s.leases()
 	s.subscribedReply.AutoCommit = s.enableAutoCommit
 	s.subscribedReply.AcceptErased = s.acceptErased
+	s.subscribedReply.AcceptTry = s.acceptTry
 	if s.inConsumerGroup() {
 		s.subscribedReply.PartitionCount = m.partitionCount
 	} else {
@@ -99,6 +100,9 @@ func (s *Subscription) syncPartitions() (changed bool, err error) {
 	s.partitions = shares
 	if changed && len(shares) > 0 {
 		s.next = s.minOffset()
+	}
+	if changed {
+		s.examinedStop = ""
 	}
 	if changed && s.heldKeys != nil {
 		s.heldKeys.isLoaded = false // a partition's last owner may have parked messages since
@@ -204,9 +208,10 @@ func (s *Subscription) Ack(by domain.Lease, offset domain.Offset) error {
 	}
 	sh.ackedUpTo = max(sh.ackedUpTo, offset+1)
 	mayPark := s.subscribedReply.HoldKeys && sh.ackedUpTo >= sh.sentUpTo
+	isTrying := s.try != nil
 	s.mu.Unlock()
 	s.membership.signalProgress()
-	if freed && wasFull || mayPark { // otherwise Next does not wait for this ack
+	if freed && wasFull || mayPark || isTrying { // otherwise Next does not wait for this ack
 		signal(s.windowFreed)
 	}
 	return nil

@@ -62,7 +62,7 @@ func NewPoints(cfg PointsConfig) *Points {
 
 const declarePointSQL = `-- replication.declarePoint
 select d.created
-from leat_core.declare_point($1, $2, nullif($3, 0), $4, $5, $6, nullif($7::bigint, 0), nullif($8, ''), leat_core.parsed_match($9)) d`
+from leat_core.declare_point($1, $2, nullif($3, 0), $4, $5, $6, nullif($7::bigint, 0), nullif($8, ''), leat_core.parsed_match($9), $10) d`
 
 // Declare makes a point, or finds an existing point, whatever its position is. An
 // existing point may have any multiple of partitions, for which 0 means 1.
@@ -73,9 +73,22 @@ func (p *Points) Declare(
 }
 
 // DeclareMatching creates a replication point with a message filter, unless the point exists. It returns point_conflict
-// if an existing point has a different filter and match is not nil.
+// if an existing point has a different filter and match is not nil, and point_not_found if a configuration has pruned the point.
 func (p *Points) DeclareMatching(
 	ctx context.Context, actor, stream, point string, partitions int, start domain.Start, match *spec.Match,
+) (created bool, err error) {
+	return p.declare(ctx, actor, stream, point, partitions, start, match, false)
+}
+
+// Recreate is DeclareMatching for an operator, who may also create a point that was pruned.
+func (p *Points) Recreate(
+	ctx context.Context, actor, stream, point string, partitions int, start domain.Start, match *spec.Match,
+) (created bool, err error) {
+	return p.declare(ctx, actor, stream, point, partitions, start, match, true)
+}
+
+func (p *Points) declare(
+	ctx context.Context, actor, stream, point string, partitions int, start domain.Start, match *spec.Match, recreates bool,
 ) (created bool, err error) {
 	if err := validatePointArgs(actor, stream, point); err != nil {
 		return false, err
@@ -93,7 +106,7 @@ func (p *Points) DeclareMatching(
 			return false, invalidFieldError("match.headers", "must be a JSON object")
 		}
 	}
-	return queryOne[bool](ctx, p.pool, declarePointSQL, append([]any{stream, point, partitions}, append(at, actor, nullIfZero(string(rule)))...)...)
+	return queryOne[bool](ctx, p.pool, declarePointSQL, append([]any{stream, point, partitions}, append(at, actor, nullIfZero(string(rule)), recreates)...)...)
 }
 
 const findStreamSQL = `-- replication.findStream

@@ -17,7 +17,7 @@ $$;
 -- Makes a point, or finds an existing one. An existing point keeps its place, and the function
 -- ignores kind, start_offset and start_time. It may have been split since the caller was written, so
 -- it may have any multiple of partitions, which defaults to 1. If match is null, it may have any filter.
--- With single, a new point of one partition is single-active.
+-- With single, a new point of one partition is single-active. A point that was pruned is made only with recreates.
 create function leat_core.declare_point(
     stream       text,
     point        text,
@@ -28,7 +28,7 @@ create function leat_core.declare_point(
     known_epoch  bigint,
     actor        text,
     match        jsonb default null,
-    subscribing  boolean default false,
+    recreates    boolean default false,
     single       boolean default false,
     out created    boolean,
     out channel_id integer,
@@ -70,13 +70,8 @@ begin
         return;
     end if;
 
-    if subscribing then -- a reader may outlive its pruned point, and must not get what the filter kept from it
-        select leat_core.checked_match(f.pruned -> 'match') into rule
-        from leat.configuration c, jsonb_array_elements(c.data -> 'prunedFilters') f (pruned)
-        where f.pruned ->> 'stream' = stream and f.pruned ->> 'point' = point;
-        if found and leat_core.pruned_filter_changed(stream, point) then
-            rule := null;
-        end if;
+    if not recreates then
+        perform leat_core.refuse_pruned_point(stream, point);
     end if;
     perform leat_core.refuse_future_start(start_time);
     stream_start := leat_core.find_start(stream, kind, start_offset, start_time, known_epoch);

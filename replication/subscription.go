@@ -53,6 +53,7 @@ type Subscription struct {
 	reportedFullWindow  bool      // a batch has had WindowFull
 	erasureCount        int64     // the hub's, when the subscription last followed it
 	heldKeys            *heldKeys // nil unless the point holds keys
+	examinedStop        string    // the pause reason for which a try was last considered, with the present partitions
 	err                 error     // why the subscription ended
 
 	mu             sync.Mutex
@@ -62,6 +63,9 @@ type Subscription struct {
 	sending        *readbudget.Hold           // memory of the current page, or else of the last batch from the ring
 	reclaimed      bool                       // the read budget has taken memory back, so Next has to drop the pages
 	closeCalled    bool                       // Close was called
+	acceptsTry     bool                       // see domain.Subscribed.AcceptTry
+	hadPartitions  [maxPartitions]bool        // those of which the subscriber has received messages
+	try            *try                       // nil unless one is running; only Next changes it
 }
 
 // Subscribe begins a subscription. If the request is not valid, the error is an

@@ -13,6 +13,9 @@ import (
 	"leat/eventstore/domain"
 )
 
+// parkedTime is the format of a time in the header leat-parked.
+const parkedTime = "2006-01-02T15:04:05.000000Z"
+
 // setupHolding makes the point "p" of the stream "s", which parks a message in the FIFO queue "parked" after one attempt.
 func setupHolding(t *testing.T, point string) site {
 	t.Helper()
@@ -92,8 +95,10 @@ func TestHeldMessagesAreParkedAtTheCursor(t *testing.T) {
 
 	// The key is held while its messages are in flight, and free once they are acked.
 	copies := s.poll("parked", 4)
-	require.JSONEq(t, `{"leat-parked": {"stream": "s", "point": "p", "offset": 5, "version": 4, "held": true,
-		"reason": "an earlier message of its key is parked"}}`, string(copies[3].Headers))
+	original := read[api.StreamPage](s.must(200, "GET", "/v1/streams/s/messages?from=5", "")).Messages[0]
+	require.JSONEq(t, fmt.Sprintf(`{"leat-parked": {"stream": "s", "point": "p", "offset": 5, "version": 4, "held": true, "messageId": %d, "publishedAt": %q,
+		"reason": "an earlier message of its key is parked"}}`, original.MessageID, original.PublishedAt.Format(parkedTime)), string(copies[3].Headers))
+	require.Equal(t, []any{new(original.Offset), original.Version}, []any{copies[3].Offset, copies[3].Version})
 	s.publish("s", keyed("a c"))
 	sendFrames(t, conn, `{"type":"ack","offset":6}`)
 	requireOffsets(t, conn, 8)
@@ -265,4 +270,36 @@ func TestHoldingKeysNeedsMoreThanPublishing(t *testing.T) {
 	bob.must(200, "PATCH", pointP, `{"parkIn":"parked"}`)
 	bob.must(403, "PATCH", pointP, `{"holdKeys":true}`)
 	s.user("eve", "application", may("s", "consume"), may("parked", "consume")).must(200, "PATCH", pointP, `{"holdKeys":true}`)
+}
+
+func TestHoldKeysInDeclaresWhatIsMissing(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	const hold = `{"holdKeysIn":"parked"}`
+	s.declare("s", `{"kind":"stream"}`)
+	point := read[api.Point](s.must(201, "PUT", pointP, hold))
+	require.True(t, point.HoldKeys && point.SingleActive && point.ParkIn == "parked")
+	require.Equal(t, point.Generation, read[api.Point](s.must(200, "PUT", pointP, hold)).Generation, "another instance disturbs no reader")
+	s.must(204, "DELETE", "/v1/channels/parked", "")
+	s.must(200, "PUT", pointP, hold)
+	s.must(200, "GET", "/v1/channels/parked", "")
+
+	const other = "/v1/streams/s/points/other"
+	s.declare("lossy", `{"mode":"fifo","policy":{"messageTtl":"1h"}}`)
+	s.refuses("PUT", other, hold, "parks in it too")
+	s.refuses("PUT", other, `{"holdKeysIn":"lossy"}`, "its messageTtl is not 0s")
+	s.refuses("PUT", other, `{"holdKeysIn":"s"}`, "no FIFO queue")
+	s.refuses("PUT", other, `{"holdKeysIn":"new","from":"latest"}`, "can only be combined")
+	s.refuses("PUT", other, `{"holdKeysIn":"new","partitions":65}`, "from 1 to 64")
+	s.refuses("PUT", pointP, `{"holdKeysIn":"new"}`, "it parks in parked")
+	s.refuses("PUT", pointP, `{"holdKeysIn":"parked","partitions":2}`, "has partitions = 1")
+	s.must(200, "PATCH", pointP, `{"holdKeys":false}`)
+	s.refuses("PUT", pointP, hold, "its holdKeys is off")
+	s.must(404, "GET", other, "")
+
+	s.apply(`points: [{stream: s, point: other}]`)
+	s.refuses("PUT", other, `{"holdKeysIn":"new"}`, "Give it parkIn: new")
+	s.apply(`points: []`, "prune=true")
+	require.Contains(t, s.must(404, "PUT", other, `{"holdKeysIn":"new"}`).problem().Detail, "was pruned")
+	s.must(404, "GET", "/v1/channels/new", "")
 }

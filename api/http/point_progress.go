@@ -146,7 +146,7 @@ func (s *server) failPoint(c *call) error {
 		Stream: c.nameParam(), Point: c.pathParam("point"), Actor: c.actor, Offset: *failure.Offset, Reason: failure.Reason,
 		Lease: failure.Lease, Generation: failure.Generation, Reader: failure.Reader, ReportID: failure.ReportID,
 	})
-	if e, ok := errors.AsType[*domain.Error](err); ok && e.Subcode == domain.SubcodeParked {
+	if e, ok := errors.AsType[*domain.Error](err); ok && e.Code == domain.PointMoved {
 		s.Points.Changed()
 	}
 	if err != nil {

@@ -64,6 +64,8 @@ func TestPointFailurePolicy(t *testing.T) {
 	require.Equal(t, "1", s.sql("select stream_offset from leat.read_point('s', 'p')"))
 	parked := s.poll("parked", 1)[0]
 	require.Equal(t, poison, parked.OriginMessageID)
-	require.JSONEq(t, `{"leat-parked":{"stream":"s","point":"p","offset":0,"reason":"no\naccount"}}`, string(parked.Headers))
+	publishedAt := read[api.StreamPage](s.must(200, "GET", "/v1/streams/s/messages?from=0", "")).Messages[0].PublishedAt.Format(parkedTime)
+	require.JSONEq(t, fmt.Sprintf(`{"leat-parked":{"stream":"s","point":"p","offset":0,"reason":"no\naccount","messageId":%d,"publishedAt":%q}}`,
+		poison, publishedAt), string(parked.Headers))
 	require.Contains(t, string(s.must(200, "GET", fmt.Sprintf("/v1/messages/%d/lineage", poison), "").body), `"parked"`)
 }

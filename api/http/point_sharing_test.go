@@ -198,59 +198,57 @@ func TestPartitionIsAssignedBeforeItIsHandedOver(t *testing.T) {
 	require.Equal(t, subscribed.Leases[:1], readFrame[api.AssignedFrame](t, conn).Leases)
 }
 
-func TestPrunedPointComesBackWithItsFilter(t *testing.T) {
+func TestPrunedPointDoesNotComeBackByItself(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	file := func(points string) string { return `{"channels":{"s":{"kind":"stream"}},"points":[` + points + `]}` }
-	recreatedByAReader := func() *api.Match {
-		s.must(204, "DELETE", pointP, "")
-		s.joinPoint(t, "member=new")
-		return read[api.Point](s.must(200, "GET", pointP, "")).Match
+	requireRefusal := func(command string) {
+		t.Helper()
+		conn := s.connect("/v1/streams/s/subscribe?point=p&from=0", nil)
+		for _, problem := range []*api.Problem{
+			readFrame[api.ErrorFrame](t, conn).Problem,
+			new(s.must(404, "GET", "/v1/streams/s/subscribe?point=p", "").problem()),
+			new(s.must(404, "PUT", pointP, `{"from":"earliest"}`).problem()),
+		} {
+			require.Equal(t, domain.PointNotFound, problem.Code)
+			require.Contains(t, problem.Detail, "`leat point create s p "+command+"`")
+		}
+		s.raises("LE033", "select leat.create_point('s', 'p')")
 	}
-	filtered := file(`{"stream":"s","point":"p","match":{"pattern":"paid"}}`)
+	filtered := file(`{"stream":"s","point":"p","partitions":2,"match":{"pattern":"it's.*"}}`)
 	s.apply(filtered)
+	s.publish("s", keyed("a b c"))
+	s.must(200, "POST", pointP+"/commit", `{"offset":1}`)
 	s.apply(file(""), "prune=true")
 	s.apply(file(`{"stream":"s","point":"later"}`))
-	s.publish("s", keyed("refunded paid"))
-	conn, _ := s.joinPoint(t, "member=old")
-	require.Equal(t, "paid", readFrame[api.MessagesFrame](t, conn).Messages[0].RoutingKey)
-	s.must(204, "DELETE", pointP, "")
-	require.Nil(t, read[api.Point](s.must(201, "PUT", pointP, `{}`)).Match, "a declaration gets the settings that it names")
-	require.NotNil(t, recreatedByAReader())
+	s.requireRestored("update leat.points set generation = 1; update leat.configuration set data = '{}'")
+	requireRefusal(`--from 2 --partitions 2 --match topic --pattern 'it'\''s.*'`)
 
-	s.must(200, "PATCH", pointP, `{"match":{}}`)
-	require.Nil(t, recreatedByAReader(), "a filter that an operator has removed stays away")
-	s.apply(file(`{"stream":"s","point":"last"}`))
-	require.Nil(t, recreatedByAReader(), "also under the next file")
-	s.apply(filtered)
+	s.must(201, "PUT", pointP, `{"from":"2","recreate":true}`)
+	s.joinPoint(t, "member=new")
+	for _, next := range []string{`{"stream":"s","point":"later"}`, `{"stream":"s","point":"last"}`} {
+		s.must(204, "DELETE", pointP, "")
+		s.apply(file(next))
+		s.must(201, "PUT", pointP, `{}`) // a point that was deleted by hand is forgotten, also under the next file
+	}
+
+	s.apply(file(`{"stream":"s","point":"p","singleActive":true}`))
 	s.apply(file(""), "prune=true")
-	s.joinPoint(t, "member=old")
-	require.NotNil(t, recreatedByAReader(), "until a file gives it back")
-
-	s.apply(filtered)
-	require.Nil(t, recreatedByAReader(), "a point that was deleted by hand is forgotten")
-
-	s.apply(filtered)
-	s.apply(`{"channels":{},"points":[]}`, "prune=true", "force=true")
+	requireRefusal("--from 0 --single-active")
+	s.apply(filtered) // a file brings it back
+	s.apply(file(""), "prune=true")
+	s.must(204, "DELETE", "/v1/channels/s?force=true", "")
 	s.declare("s", `{"kind":"stream"}`)
-	s.must(201, "PUT", pointP, `{}`)
-	require.Nil(t, recreatedByAReader(), "and so are the points of a pruned stream")
+	s.must(201, "PUT", pointP, `{}`) // another stream of that name has no past
 }
 
-// Retention drops the event that removed the filter of p. The filter of q was never touched.
-func TestPrunedFiltersAfterRetention_Long(t *testing.T) {
+// Retention drops the events that pruned both points, and the one that created p again.
+func TestPrunedPointsAfterRetention_Long(t *testing.T) {
 	t.Parallel()
 	s := setupOn(t, dbtest.New(t), slog.New(slog.DiscardHandler))
-	filterOf := func(point string) (pattern string) {
-		_, err := s.pool.Exec(t.Context(), `select leat_core.declare_point('s', $1, null, 'latest', null, null, null, 'test', subscribing => true)`, point)
-		require.NoError(t, err)
-		require.NoError(t, s.pool.QueryRow(t.Context(), `select coalesce(match ->> 'pattern', '') from leat.points where name = $1`, point).Scan(&pattern))
-		return pattern
-	}
-	s.apply(`{channels: {s: {kind: stream}}, points: [{stream: s, point: p, match: {pattern: paid}}, {stream: s, point: q, match: {pattern: paid}}]}`)
+	s.apply(`{channels: {s: {kind: stream}}, points: [{stream: s, point: p}, {stream: s, point: q, match: {headers: {paid: true}}}]}`)
 	s.apply(`points: []`, "prune=true")
-	require.Equal(t, "paid", filterOf("p"))
-	s.must(200, "PATCH", pointP, `{"match":{}}`)
+	s.must(201, "PUT", pointP, `{"recreate":true}`)
 
 	_, err := s.pool.Exec(t.Context(), `select leat_core.skip_positions(max(high)) from leat.partitions`)
 	require.NoError(t, err)
@@ -261,8 +259,8 @@ func TestPrunedFiltersAfterRetention_Long(t *testing.T) {
 	}, time.Minute, 100*time.Millisecond)
 
 	s.must(204, "DELETE", pointP, "")
-	require.Empty(t, filterOf("p"))
-	require.Equal(t, "paid", filterOf("q"))
+	s.must(201, "PUT", pointP, `{}`)
+	require.Contains(t, s.must(404, "PUT", "/v1/streams/s/points/q", `{}`).problem().Detail, `--from 0 --match headers --headers '{"paid": true}'`)
 }
 
 func TestDisconnectAHungMember(t *testing.T) {

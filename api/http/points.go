@@ -45,6 +45,9 @@ func (s *server) declarePoint(c *call) error {
 	if err := c.decodeBody(&spec); err != nil {
 		return err
 	}
+	if spec.HoldKeysIn != "" {
+		return s.declareHoldingPoint(c, spec)
+	}
 	start, err := parseStreamStart(cmp.Or(spec.From, "earliest"), spec.Epoch)
 	if err != nil {
 		return err
@@ -56,7 +59,11 @@ func (s *server) declarePoint(c *call) error {
 	if spec.SingleActive {
 		patch.SingleActive = new(true)
 	}
-	created, err := s.Points.DeclareMatching(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), spec.Partitions, start, spec.Match)
+	declare := s.Points.DeclareMatching
+	if spec.Recreate {
+		declare = s.Points.Recreate
+	}
+	created, err := declare(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), spec.Partitions, start, spec.Match)
 	if err == nil && patch != (api.PointPatch{}) {
 		c.mayHaveCommitted = true
 		err = s.patchPoint(c, patch)

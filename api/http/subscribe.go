@@ -45,7 +45,7 @@ var subscribeDoc = operation{
 		reflect.TypeFor[api.SubscribedFrame](), reflect.TypeFor[api.MessagesFrame](), reflect.TypeFor[api.HeartbeatFrame](),
 		reflect.TypeFor[api.CommittedFrame](), reflect.TypeFor[api.AssignedFrame](), reflect.TypeFor[api.ErrorFrame](),
 		reflect.TypeFor[api.AckFrame](), reflect.TypeFor[api.CommitFrame](), reflect.TypeFor[api.HandoverFrame](), reflect.TypeFor[api.AutoCommitFrame](),
-		reflect.TypeFor[api.AcceptErasedFrame](), reflect.TypeFor[api.ErasedFrame](),
+		reflect.TypeFor[api.AcceptErasedFrame](), reflect.TypeFor[api.ErasedFrame](), reflect.TypeFor[api.AcceptTryFrame](),
 	},
 }
 
@@ -55,6 +55,7 @@ var subscribeDescription = "With Upgrade: websocket, the response is a WebSocket
 	"messages that do not match key. A CommittedFrame confirms commits, an AssignedFrame tells a member of a group its new partitions, and an " +
 	"ErrorFrame reports a problem. The client sends AckFrame and CommitFrame, and may send HeartbeatFrame. After an AutoCommitFrame, its acks count as commits. " +
 	"After an AcceptErasedFrame, it gets an ErasedFrame when messages in its buffer are erased. " +
+	"After an AcceptTryFrame, it may get the message at which the point has stopped. " +
 	"Its frames have at most 1 MiB. If the broker refuses the request, it sends an ErrorFrame and closes the connection. " +
 	"Only a page of a forbidden origin gets the status 403 instead.\n\n" + describeCloseCodes() + "\n\n" +
 	"With Accept: text/event-stream, the response has Server-Sent Events. Each message is an event of the type message, with the id epoch:offset. " +

@@ -154,8 +154,7 @@ func (s *Subscriber) SubscribeInitialize(topic string) error {
 }
 
 // initialize creates the channels or link that a subscription to the topic needs. For a consumer group on a stream, it returns
-// the number of partitions, and whether the point has yet to be created. It leaves that to the subscription, which gives a
-// point that a configuration has pruned its filter back.
+// the number of partitions, and whether the point has yet to be created. It leaves that to the subscription.
 func (s *Subscriber) initialize(ctx context.Context, topic string) (partitions int, isNew bool, err error) {
 	topics := s.config.Topics
 	if !topics.MustExist {

@@ -72,7 +72,7 @@ func sendBatch(ctx context.Context, s *session, batch *domain.StreamBatch) error
 		return sendErased(ctx, s, batch.Erased)
 	}
 	if len(batch.Messages) == 0 && !batch.Assigned {
-		return s.send(ctx, api.HeartbeatFrame{Type: api.FrameHeartbeat, Next: &batch.Next.Offset, End: &batch.End, Paused: batch.Paused, WindowFull: batch.WindowFull})
+		return s.send(ctx, api.HeartbeatFrame{Type: api.FrameHeartbeat, Next: &batch.Next.Offset, End: &batch.End, Paused: batch.Paused, WindowFull: batch.WindowFull, Trying: batch.Try})
 	}
 	leases := batch.Leases
 	for rest := batch.Messages; len(rest) > 0; {
@@ -169,10 +169,12 @@ func (h *subscribeHandler) receive(ctx context.Context, s *session, kind string,
 		return h.startAutoCommit(frame)
 	case api.FrameAcceptErased:
 		return h.acceptErased(frame)
+	case api.FrameAcceptTry:
+		return h.acceptTry(frame)
 	case api.FrameHandover:
 		return h.handOver(ctx, s, frame)
 	default:
-		return unknownFrameTypeError(kind, api.FrameAck, api.FrameCommit, api.FrameAutoCommit, api.FrameAcceptErased, api.FrameHandover, api.FrameHeartbeat)
+		return unknownFrameTypeError(kind, api.FrameAck, api.FrameCommit, api.FrameAutoCommit, api.FrameAcceptErased, api.FrameAcceptTry, api.FrameHandover, api.FrameHeartbeat)
 	}
 }
 
@@ -207,6 +209,23 @@ func (h *subscribeHandler) acceptErased(frame []byte) error {
 		return domain.NewError(domain.InvalidRequest, "Only the reader of a replication point is told of erasures.")
 	}
 	accept()
+	return nil
+}
+
+func (h *subscribeHandler) acceptTry(frame []byte) error {
+	var f api.AcceptTryFrame
+	if err := decode(frame, &f); err != nil {
+		return err
+	}
+	subscription := h.active.Load()
+	if subscription == nil {
+		return errNotSubscribedYet
+	}
+	accept := subscription.Subscribed().AcceptTry
+	if accept == nil {
+		return domain.NewError(domain.InvalidRequest, "Only the reader of a replication point can try its message again.")
+	}
+	accept(f.Had)
 	return nil
 }
 

@@ -214,6 +214,9 @@ type Subscribed struct {
 	// AcceptErased promises that the subscriber replaces its buffered messages with those in StreamBatch.Erased. Otherwise, the
 	// subscription ends with point_moved if they are erased and the point has been paused. It is nil without a point.
 	AcceptErased func()
+	// AcceptTry promises that the subscriber reports its failures. If the point has stopped, the subscriber then gets that message
+	// once, unless it has had messages of that partition: on this connection, or as had says. It is nil without a point.
+	AcceptTry func(had []int)
 
 	Stream string
 	Next   StreamPosition // position of the first message that may come
@@ -259,6 +262,8 @@ type StreamBatch struct {
 	// WindowFull is set in one heartbeat, when SubscribeRequest.WindowBytes is first reached. A subscriber that acks only
 	// after a number of messages may never get that many, so it has to ack at once from then on.
 	WindowFull bool
+	// Try is set in the heartbeat before the message at which the point has stopped. See Subscribed.AcceptTry.
+	Try bool
 }
 
 // KeyGap is a range of versions of a routing key that have no message.
@@ -310,4 +315,5 @@ type Alignment struct {
 	Discard  bool           `json:"discard,omitempty" doc:"true: do not apply the batch, because the point has moved since its delivery"`
 	Warning  string         `json:"warning,omitempty" doc:"for the projector's log: why the broker has moved the point, or what a new read model will lack"`
 	Mismatch string         `json:"mismatch,omitempty" doc:"why the projector has to end"`
+	Repeats  bool           `json:"repeats,omitempty" doc:"true: the batch begins with messages that are applied, as is normal after the point has begun to hold a key"`
 }

@@ -136,7 +136,7 @@ var Rules = []Rule{
 		title:   "Messages lost to retention", doctorCheck: "readers", find: lostMessages, channelLabel: "stream",
 	},
 	{
-		Name:    "LeatPointStopped", // fires without delay: a stopped point stays stopped until an operator acts
+		Name:    "LeatPointStopped", // fires without delay: a stopped point stays stopped until somebody acts
 		Expr:    "max by (stream, point) (leat_stream_point_stopped) > 0",
 		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} has stopped at a poison message.",
 		title:   "Replication points stopped", doctorCheck: "readers", find: stoppedPoints, channelLabel: "stream",

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/api/internal/handled"
 	"leat/commands"
 	"leat/eventstore/domain"
 )
@@ -30,6 +31,9 @@ func Delivery(d *commands.Delivery) api.Delivery {
 	}
 	if d.PublishedTo != d.Channel {
 		delivery.PublishedTo = d.PublishedTo
+	}
+	if original, ok := handled.ParkedOriginal(delivery.Headers); ok {
+		delivery.Offset, delivery.Version = original.Offset, original.Version
 	}
 	return delivery
 }

@@ -27,6 +27,7 @@ type planExecutor struct {
 	force          bool // delete channels with their messages
 	mayDeleteLinks bool
 	inUse          map[string]string // why pruned channels need force, by name
+	prunedPoints   []prunedPoint
 	desired        spec.Configuration
 	current        currentCatalog
 	desiredLinks   map[string]spec.LinkSpec      // the configuration's links, keyed by their name in the plan

@@ -106,7 +106,7 @@ func Run(ctx context.Context, d catalog.Declarations, waiters *usage.Tracker, ho
 		if err := rejectedChangesError(plan.Changes); err != nil {
 			return err
 		}
-		after := before.afterApplying(now, to, digest, plan.Changes)
+		after := before.afterApplying(to, digest, plan.Changes, work.prunedPoints)
 		after.AppliedBy = how.appliedBy()
 		plan.Position, err = work.recordApplied(ctx, before, after, plan.Changes)
 		return err

@@ -44,7 +44,7 @@ func TestSingleActiveOffIsNewUnlessAnEarlierReleaseHasAppliedIt(t *testing.T) {
 	applyAtStartup := func(c spec.Configuration) {
 		before, err := currentCatalog{catalog}.lastApplied()
 		require.NoError(t, err)
-		after := before.afterApplying(currentCatalog{catalog}, c, digestOf(c), nil)
+		after := before.afterApplying(c, digestOf(c), nil, nil)
 		after.AppliedBy = byStartup
 		catalog.AppliedData, err = json.Marshal(after)
 		require.NoError(t, err)

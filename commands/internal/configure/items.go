@@ -207,7 +207,7 @@ func (c *planExecutor) applyPoint(ctx context.Context, action string, change *sp
 	case actionDetach:
 		return c.detachPoint(ctx, change)
 	case spec.ActionDelete:
-		return points.Delete(ctx, c.db, c.actor, s.Stream, s.Point)
+		return c.prunePoint(ctx, c.points[change.Name])
 	}
 	change.Warning = cmp.Or(patternWarning(*s.Match), s.Retry.Warning())
 	patch := points.Patch{Match: s.Match, SingleActive: s.SingleActive}

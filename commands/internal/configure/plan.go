@@ -21,10 +21,8 @@ type appliedConfig struct {
 	EarlierFiles int `json:"earlierFiles,omitempty"`
 	// AppliedBy says whether the file in effect was applied by a starting broker, or on request.
 	AppliedBy string `json:"appliedBy"`
-	// PrunedFilters holds the points with a filter that were pruned, and not listed since. leat_core.declare_point reads it,
-	// so that a running reader whose subscription recreates the point gets the same filter. A program that creates the point
-	// explicitly has to name the filter itself. A filter is forgotten when the point gets another, or its stream is pruned.
-	PrunedFilters []spec.PointSettings `json:"prunedFilters,omitempty"`
+	// PrunedPoints holds the points that were pruned, and not listed since. leat_core.refuse_pruned_point reads it.
+	PrunedPoints []prunedPoint `json:"prunedFilters,omitempty"`
 }
 
 // maxAppliedFiles is how many applied files are remembered, so that a broker does not reapply one at startup.
@@ -49,8 +47,8 @@ func (a appliedConfig) currentFileDigest() string {
 	return a.Files[len(a.Files)-1]
 }
 
-// afterApplying returns the record to store once a plan's changes have been applied to the catalog d.
-func (a appliedConfig) afterApplying(d currentCatalog, c spec.Configuration, file string, changes []spec.Change) appliedConfig {
+// afterApplying returns the record to store once a plan's changes have been applied.
+func (a appliedConfig) afterApplying(c spec.Configuration, file string, changes []spec.Change, prunedNow []prunedPoint) appliedConfig {
 	next := appliedConfig{Configuration: c}
 	for _, it := range a.Unlisted {
 		if !hasSection(c, it.Kind) {
@@ -65,13 +63,7 @@ func (a appliedConfig) afterApplying(d currentCatalog, c spec.Configuration, fil
 			next.Unlisted = append(next.Unlisted, it)
 		}
 	}
-	next.PrunedFilters = slices.Clone(a.PrunedFilters)
-	for _, s := range d.Points {
-		if s.Match != nil && deleted[itemKey{kindPoint, s.Name()}] {
-			next.PrunedFilters = append(next.PrunedFilters, spec.PointSettings{Stream: s.Stream, Point: s.Point, Match: s.Match})
-		}
-	}
-	next.PrunedFilters = slices.DeleteFunc(next.PrunedFilters, func(pruned spec.PointSettings) bool {
+	next.PrunedPoints = slices.DeleteFunc(slices.Concat(a.PrunedPoints, prunedNow), func(pruned prunedPoint) bool {
 		return deleted[itemKey{kindChannel, pruned.Stream}] || slices.ContainsFunc(c.Points, func(s spec.PointSettings) bool { return s.Name() == pruned.Name() })
 	})
 	// The sections that c omits are inherited, except for what was deleted together with a pruned channel.

@@ -6,6 +6,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/commands/internal/catalog"
+	"leat/commands/internal/points"
 	"leat/commands/internal/stmt"
 	"leat/commands/internal/usage"
 	"leat/eventstore/domain"
@@ -73,6 +74,22 @@ func (c *planExecutor) deleteChannel(ctx context.Context, change *spec.Change) e
 	err := c.applyDestructive(ctx, change, catalog.DeleteChannel{Name: change.Name, Force: c.force})
 	if reason := c.inUse[change.Name]; err == nil && reason != "" {
 		return domain.NewError(domain.ChannelInUse, "Channel %s %s. List it in the file, or prune it with --force.", change.Name, reason)
+	}
+	return err
+}
+
+// prunedPoint has what an operator needs to create a pruned point again where it was.
+type prunedPoint struct {
+	spec.PointSettings
+	Next *domain.Offset `json:"next,omitempty"` // nil if a release up to 1.15.0 has pruned it
+}
+
+// prunePoint deletes a point, and notes it for the applied configuration.
+func (c *planExecutor) prunePoint(ctx context.Context, s spec.PointSettings) error {
+	next, err := points.Delete(ctx, c.db, c.actor, s.Stream, s.Point)
+	if err == nil {
+		kept := spec.PointSettings{Stream: s.Stream, Point: s.Point, Partitions: s.Partitions, Match: s.Match, SingleActive: s.SingleActive}
+		c.prunedPoints = append(c.prunedPoints, prunedPoint{kept, &next})
 	}
 	return err
 }

@@ -91,9 +91,9 @@ func CheckExpectedWait(wait *time.Duration) error {
 }
 
 const declareSQL = `-- commands.declare
-select from leat_core.declare_point($1, $2, nullif($3, 0), $4, null, null, null, nullif($5, ''), nullif(leat_core.parsed_match($6), 'null'))`
+select from leat_core.declare_point($1, $2, nullif($3, 0), $4, null, null, null, nullif($5, ''), nullif(leat_core.parsed_match($6), 'null'), recreates => true)`
 
-// Declare creates a point with its filter, unless it exists. The other settings are left to Alter.
+// Declare creates a point with its filter, unless it exists, and even if it was pruned. The other settings are left to Alter.
 func Declare(ctx context.Context, db stmt.Querier, actor string, s spec.PointSettings) error {
 	if err := Check(actor, s.Stream, s.Point); err != nil {
 		return err
@@ -114,11 +114,17 @@ func Declare(ctx context.Context, db stmt.Querier, actor string, s spec.PointSet
 }
 
 const deleteSQL = `-- commands.delete
-select leat_core.delete_point($1, $2, nullif($3, ''))`
+select coalesce((
+    select min(o.next_offset)
+    from leat.channels c
+    join leat.point_cursors o on o.channel_id = c.id and o.name = $2
+    where c.name = $1 and c.deleted_at is null), 0)
+from leat_core.delete_point($1, $2, nullif($3, ''))`
 
-// Delete deletes a point, if it exists.
-func Delete(ctx context.Context, db stmt.Querier, actor, stream, point string) error {
-	return stmt.Run(ctx, db, stmt.NoRow(deleteSQL, stream, point, actor))
+// Delete deletes a point, if it exists, and returns the offset at which it was.
+func Delete(ctx context.Context, db stmt.Querier, actor, stream, point string) (next domain.Offset, err error) {
+	err = stmt.QueryRow(ctx, db, deleteSQL, []any{stream, point, actor}, &next)
+	return next, err
 }
 
 // A reader that is its own successor ends when its broker next polls the cursors. See terminationError in package replication.

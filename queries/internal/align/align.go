@@ -73,6 +73,9 @@ func (a *aligner) compare(ctx context.Context) (domain.Alignment, error) {
 	if err == nil && result.Lock == nil && result.Mismatch == "" && result.Warning == "" {
 		result.Warning, err = a.overtakenWarning(ctx)
 	}
+	result.Repeats = a.MayHold && slices.ContainsFunc(a.request.Next, func(next domain.StoredOffset) bool {
+		return next.Offset <= a.storedOffset(next.Partition).Offset
+	})
 	return result, err
 }
 

@@ -33,7 +33,8 @@ func (a *aligner) checkReset(ctx context.Context, partitions int) (string, error
 	}
 	var notes string
 	if a.ParkIn != "" {
-		notes = fmt.Sprintf(" Before that reset, also purge queue %s, and delete the rows of its consumer's inbox.", a.ParkIn)
+		notes = fmt.Sprintf(" Before that reset, also purge queue %s, and delete the rows of its inbox (by default with "+
+			"`delete from leat_inbox where consumer = %s`).", a.ParkIn, sqlText(a.ParkIn))
 	}
 	if a.First > 0 {
 		notes += fmt.Sprintf(" A rebuild will lack the messages before offset %d, which retention has removed.", a.First)

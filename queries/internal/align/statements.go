@@ -12,7 +12,7 @@ import (
 const pointStateSQL = `-- align.pointState
 select p.channel_id, p.generation, s.first_offset, s.end_offset,
        array(select c.next_offset from leat.point_cursors c where c.channel_id = p.channel_id and c.name = p.name order by c.partition),
-       a.ids, a.keys, p.failures -> 'uncheckedReset', coalesce(p.failures ->> 'parkIn', '')
+       a.ids, a.keys, p.failures -> 'uncheckedReset', coalesce(p.failures ->> 'parkIn', ''), leat_core.holds_keys(p) and p.failures ? 'offset'
 from leat_core.find_start($1) s
 join leat.points p on p.channel_id = s.channel_id and p.name = $2
 cross join lateral (
@@ -33,6 +33,7 @@ type pointState struct {
 	Keys       []string
 	Reset      *uncheckedReset // nil if there is none
 	ParkIn     string
+	MayHold    bool // the point holds keys, and a message has failed at it
 }
 
 func (a *aligner) loadPointState(ctx context.Context) (err error) {

@@ -25,6 +25,12 @@ class AcceptErasedFrame(TypedDict):
     type: Literal["acceptErased"]
 
 
+class AcceptTryFrame(TypedDict):
+    had: NotRequired[list[int]]
+    """the partitions of which the subscriber has received messages on earlier connections; without a group, the partition is 0"""
+    type: Literal["acceptTry"]
+
+
 class AckFrame(TypedDict):
     lease: NotRequired[str]
     """lease of the message, in a group"""
@@ -63,6 +69,8 @@ class Alignment(TypedDict):
     """the check is unfinished: commit, lock these rows, and repeat the request"""
     mismatch: NotRequired[str]
     """why the projector has to end"""
+    repeats: NotRequired[bool]
+    """true: the batch begins with messages that are applied, as is normal after the point has begun to hold a key"""
     store: NotRequired[list[StoredOffset]]
     """new values for locked rows"""
     warning: NotRequired[str]
@@ -737,6 +745,8 @@ class Delivery(TypedDict):
     messageId: int
     moreAttempts: NotRequired[bool]
     """push consumers: this is a retry, and not the last attempt. Give any other retry a batch of its own, so that it cannot become a dead letter because of another message"""
+    offset: NotRequired[int]
+    """of a message that a replication point has parked: the offset of its original"""
     originMessageId: int
     payload: NotRequired[Any]
     """the published bytes, if they are a JSON value with a JSON content type"""
@@ -753,6 +763,8 @@ class Delivery(TypedDict):
     routingKey: str
     suspect: NotRequired[bool]
     """push consumers: a consumer was lost while it had this message, so send a WorkingFrame before handling it"""
+    version: NotRequired[int]
+    """of a message that a replication point has parked: the version of its original, in a versioned stream"""
 
 
 class Difference(TypedDict):
@@ -1222,6 +1234,8 @@ class HeartbeatFrame(TypedDict):
     """streams: offset after all messages that were sent or did not match"""
     paused: NotRequired[str]
     """streams: why the point delivers no messages now; a heartbeat follows each change at once. Queues: why the queue is paused; release the messages that no handler has begun"""
+    trying: NotRequired[bool]
+    """streams: true before the message at which the point has stopped. Acknowledge it as soon as it is processed, which resumes the point, or report its failure"""
     type: Literal["heartbeat"]
     windowFull: NotRequired[bool]
     """streams: true the first time that unacknowledged messages reach windowBytes; from then on, acknowledge each message when it is processed"""
@@ -2055,10 +2069,14 @@ PointSpec = TypedDict(
         "expectedWait": "NotRequired[str]",
         # where the point begins: earliest (the default), latest, an offset, or a time (RFC 3339)
         "from": "NotRequired[str]",
+        # a FIFO queue in which the point has to hold keys. The request declares the queue, the point and its parkIn where they are missing, and a new point of one partition is single-active. It is refused if the point parks in another way, or if a configuration declares it without this queue. Only with partitions
+        "holdKeysIn": "NotRequired[str]",
         # filter for all readers, with a pattern or headers as in a link. An existing point must have the same one; default: the filter that the point has, or none
         "match": "NotRequired[Match]",
         # 2 to 64 partitions make a consumer group, whose members share the stream by routing key. An existing point may have any multiple of this number; default 1
         "partitions": "NotRequired[int]",
+        # true: create the point even if a configuration has pruned it, which is otherwise refused with point_not_found. This is for operators, not for readers
+        "recreate": "NotRequired[bool]",
         # true: one reader is active, and the others wait and take over when it leaves. This also changes an existing point
         "singleActive": "NotRequired[bool]",
     },
@@ -3523,6 +3541,8 @@ class SubscribedFrame(TypedDict):
     resumed: bool
     """true: the subscription continues from a point that existed before"""
     stream: str
+    tries: NotRequired[bool]
+    """true: on a WebSocket, the broker accepts an AcceptTryFrame"""
     type: Literal["subscribed"]
 
 

@@ -71,8 +71,8 @@ func TestSubscribeWithAnEndedContext(t *testing.T) {
 	require.Empty(t, logger.Captured())
 }
 
-// A subscriber that outlives its pruned group does not get the messages that the group's filter kept from it.
-func TestPrunedGroupKeepsItsFilter(t *testing.T) {
+// A subscriber that outlives its pruned group does not create it again.
+func TestPrunedGroupStaysAway(t *testing.T) {
 	t.Parallel()
 	leat := setup(t)
 	for _, points := range []string{`{"stream":"s","point":"g","partitions":4,"match":{"pattern":"paid"}}`, ""} {
@@ -80,10 +80,12 @@ func TestPrunedGroupKeepsItsFilter(t *testing.T) {
 		_, err := leat.ApplyConfiguration(t.Context(), []byte(file), client.ConfigurationOptions{Prune: true})
 		require.NoError(t, err)
 	}
-	subscribe(t, leat, "s", pubsub.SubscriberConfig{Topics: pubsub.Topics{Kind: pubsub.Streams}, Group: "g"})
-	point, err := leat.Point(t.Context(), "s", "g")
+	subscriber, err := pubsub.NewSubscriber(leat, pubsub.SubscriberConfig{Topics: pubsub.Topics{Kind: pubsub.Streams}, Group: "g"}, nil)
 	require.NoError(t, err)
-	require.Equal(t, &api.Match{Type: "topic", Pattern: new("paid")}, point.Match)
+	require.ErrorContains(t, subscriber.SubscribeInitialize("s"), "leat point create s g --from 0 --partitions 4")
+	_, err = subscriber.Subscribe(t.Context(), "s")
+	require.ErrorContains(t, err, "was pruned")
+	require.NoError(t, subscriber.Close())
 }
 
 func TestSkipEndsTheRedeliveryOfANackedMessage(t *testing.T) {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -84,6 +85,10 @@ func pointCreateCommand(c *cli) *cobra.Command {
 			c.warnIfTrimmed(c.args[0], start.From)
 		}
 		point, err := c.broker.DeclarePoint(c.ctx(), c.args[0], c.args[1], spec)
+		if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Code == domain.PointNotFound { // it was pruned
+			spec.Recreate = true
+			point, err = c.broker.DeclarePoint(c.ctx(), c.args[0], c.args[1], spec)
+		}
 		return c.printPoint(&point, err)
 	})
 	return cmd
