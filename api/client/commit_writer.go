@@ -3,6 +3,8 @@ package client
 import (
 	"context"
 	"iter"
+	"maps"
+	"slices"
 	"time"
 
 	"leat/api"
@@ -63,6 +65,9 @@ func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) 
 	}
 	if frame.Point != "" {
 		p.pendingFrames = append(p.pendingFrames, api.AcceptErasedFrame{Type: api.FrameAcceptErased})
+	}
+	if frame.Tries && s.config.ReportFailures {
+		p.pendingFrames = append(p.pendingFrames, api.AcceptTryFrame{Type: api.FrameAcceptTry, Had: slices.Sorted(maps.Keys(s.hadPartitions))})
 	}
 	if !s.inGroup {
 		// Treat everything before the offset at which this connection starts as already acked and committed.
@@ -224,8 +229,8 @@ func (p *commitWriter) setNextReceiveOffset(next domain.Offset) {
 	p.nextReceiveOffset = next
 }
 
-// onWindowFull handles the broker's notice that large messages have filled the window.
-func (p *commitWriter) onWindowFull() {
+// ackAtOnce handles the broker's notice that it waits for an ack: large messages have filled the window, or a try begins.
+func (p *commitWriter) ackAtOnce() {
 	p.subscription.mu.Lock()
 	defer p.subscription.mu.Unlock()
 	p.subscription.acksAtOnce = true

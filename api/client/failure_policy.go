@@ -31,8 +31,13 @@ var errAssignmentLost = errors.New("the message was withdrawn")
 //
 // If the response is lost, it repeats the report for up to a minute, and the attempt counts once.
 func (c *Client) ReportFailure(ctx context.Context, stream, point string, m Message, reason string) (api.PointOutcome, error) {
+	return c.reportFailure(ctx, stream, point, m, reason, newReportID())
+}
+
+func newReportID() int64 { return 1 + int64(rand.Int32()) }
+
+func (c *Client) reportFailure(ctx context.Context, stream, point string, m Message, reason string, id int64) (api.PointOutcome, error) {
 	c = c.withLogID(m.Log)
-	id := 1 + int64(rand.Int32())
 	result, _, err := retryUnknownOutcome(ctx, func() (api.PointOutcome, error) { return c.sendFailure(ctx, stream, point, m, reason, id) })
 	return result, err
 }
@@ -145,7 +150,7 @@ func (p failureReporter) retryMessage(ctx context.Context, m Message) error {
 		}
 		log := p.subscription.log.With("offset", m.Offset, "message", m.MessageID)
 		log.Warn("the handler failed", "error", reasonOf(failure))
-		result, err := p.subscription.client.ReportFailure(ctx, p.subscription.stream, p.subscription.config.Point, m, reasonOf(failure))
+		result, err := p.report(ctx, m, reasonOf(failure))
 		if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Subcode == domain.SubcodeParked {
 			log.Warn("the message was parked, and its key is held")
 		}
@@ -153,6 +158,8 @@ func (p failureReporter) retryMessage(ctx context.Context, m Message) error {
 		case result.Outcome == "parked":
 			log.Warn("the message was parked")
 			return nil
+		case errors.Is(err, errAssignmentLost):
+			return err
 		case hasErrorCode(err, domain.PointTaken) && m.Lease != domain.Lease{}, hasErrorCode(err, domain.PointMoved):
 			p.revoked[assignment{m.Lease, m.Generation}] = true
 			return errAssignmentLost
@@ -160,7 +167,7 @@ func (p failureReporter) retryMessage(ctx context.Context, m Message) error {
 			return failure
 		case p.subscription.isStopping():
 			return errEndedWhileWaiting
-		case err != nil && !classifyPublishError(err).temporary && !isForeignResponse(err):
+		case err != nil:
 			return errors.Join(failure, err)
 		}
 		select {
@@ -168,6 +175,26 @@ func (p failureReporter) retryMessage(ctx context.Context, m Message) error {
 		case <-batch.Withdrawn():
 		case <-p.subscription.stopping:
 			return errEndedWhileWaiting
+		}
+	}
+}
+
+// report repeats a failure report until its outcome is known, or the message is withdrawn. The handler must not get the
+// message meanwhile, because the point may have parked it.
+func (p failureReporter) report(ctx context.Context, m Message, reason string) (api.PointOutcome, error) {
+	s, id := p.subscription, newReportID()
+	for wait := (backoff{}); ; {
+		result, err := s.client.reportFailure(ctx, s.stream, s.config.Point, m, reason, id)
+		if err == nil || s.isStopping() || !classifyPublishError(err).temporary && !isForeignResponse(err) {
+			return result, err
+		}
+		s.log.Warn("repeating the report of a failure", "offset", m.Offset, "error", err)
+		select {
+		case <-time.After(wait.next()):
+		case <-handled.StreamBatchIn(ctx).Withdrawn():
+			return result, errAssignmentLost
+		case <-s.stopping:
+			return result, err
 		}
 	}
 }

@@ -20,6 +20,7 @@ func (c *Client) Point(ctx context.Context, stream, point string) (api.Point, er
 }
 
 // DeclarePoint creates a replication point, by default at the earliest message. An existing point keeps its position.
+// If a configuration has pruned the point, the error is point_not_found, unless the spec has Recreate.
 func (c *Client) DeclarePoint(ctx context.Context, stream, point string, spec api.PointSpec) (api.Point, error) {
 	spec.From = cmp.Or(spec.From, "earliest")
 	return call[api.Point](ctx, c, request{method: http.MethodPut, path: pointPath(stream, point), body: spec})

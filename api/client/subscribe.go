@@ -81,8 +81,9 @@ type SubscribeConfig struct {
 	OnLost       func(err error, retryIn time.Duration)
 
 	// ReportFailures applies the replication point's failure policy to handler errors. A failed message is retried with
-	// backoff until the policy parks it in a queue or stops the point. Only the latter ends the subscription. It
-	// requires that Point is set, NoCommit is not, and Concurrency is 1.
+	// backoff until the policy parks it in a queue or stops the point. Only the latter ends the subscription. A new
+	// subscription gets one try at the message at which the point has stopped: a success resumes the point, and after a failure
+	// it waits. ReportFailures requires that Point is set, NoCommit is not, and Concurrency is 1.
 	ReportFailures bool
 	// OnPaused gets the reason when the point is paused or stopped, and "" when it delivers again. No handler starts
 	// in between. It must return soon. Default: the client logs this.

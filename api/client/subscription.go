@@ -58,6 +58,7 @@ type subscription struct {
 	splitSession    int // the first session with this partitionCount
 	memberName      string
 	leases          []domain.Lease // partitions assigned to this group member
+	hadPartitions   map[int]bool   // with ReportFailures: those of which it has received messages
 	// pendingHandovers maps each revoked lease to the offset that its partition will reach once the running handlers
 	// return. A HandoverFrame then gives up the partition.
 	pendingHandovers offsetsByLease
@@ -111,7 +112,7 @@ func newSubscription(c *Client, stream string, config SubscribeConfig, handle ba
 	s := &subscription{
 		client: c, stream: stream, config: config, handle: handle, memberName: config.Member,
 		wakeWriter: make(chan struct{}, 1), handlersDone: make(chan struct{}), handledBelow: map[domain.Lease]domain.Offset{},
-		pendingHandovers: offsetsByLease{}, invalidated: make(chan struct{}),
+		pendingHandovers: offsetsByLease{}, invalidated: make(chan struct{}), hadPartitions: map[int]bool{},
 	}
 	if s.memberName == "" && config.Point != "" {
 		s.memberName = rand.Text()
@@ -240,6 +241,9 @@ func (s *subscription) enqueueMessages(messages []api.StreamMessage, next domain
 		m := &messages[i]
 		if err := s.offsetChecker.check(m); err != nil {
 			return &permanentError{err}
+		}
+		if s.config.ReportFailures {
+			s.hadPartitions[m.Lease.Partition] = true
 		}
 		if !s.inGroup && m.Offset < s.nextReceiveOffset {
 			continue // already buffered or handled

@@ -33,7 +33,7 @@ func (s *subscription) runSession(running context.Context, sock *socket) (began 
 	if frame.Leases != nil {
 		s.reportAssignment(frame.Leases)
 	}
-	s.setPauseReason(frame.Paused)
+	s.setPauseReason(frame.Paused, false)
 	p := newCommitWriter(s, sock, &frame)
 	written := make(chan struct{})
 	go func() {
@@ -61,7 +61,7 @@ func (s *subscription) displacedByOwnConnection(ctx context.Context) bool {
 }
 
 // setPauseReason pauses or resumes the handlers, and tells the program why.
-func (s *subscription) setPauseReason(reason string) {
+func (s *subscription) setPauseReason(reason string, isTry bool) {
 	s.setPaused(reason != "")
 	switch {
 	case reason == s.pauseReason:
@@ -69,7 +69,7 @@ func (s *subscription) setPauseReason(reason string) {
 		s.config.OnPaused(reason)
 	case reason != "":
 		s.log.Warn("waiting: the replication point is paused", "reason", reason)
-	default:
+	case !isTry:
 		s.log.Info("the replication point was resumed")
 	}
 	s.pauseReason = reason
@@ -125,9 +125,12 @@ func (s *subscription) handleFrame(sock *socket, p *commitWriter, kind string, d
 		if err != nil || frame.Next == nil {
 			return err
 		}
-		s.setPauseReason(frame.Paused)
-		if frame.WindowFull {
-			p.onWindowFull()
+		if frame.Trying {
+			s.log.Warn("trying the message at which the replication point has stopped")
+		}
+		s.setPauseReason(frame.Paused, frame.Trying)
+		if frame.WindowFull || frame.Trying {
+			p.ackAtOnce()
 		}
 		p.setNextReceiveOffset(*frame.Next)
 		return s.enqueueMessages(nil, *frame.Next)

@@ -82,6 +82,7 @@ func (r *projector) alignOffsets(running, working context.Context, firsts map[in
 			if result, err = r.requestAlignment(running, request); err != nil {
 				return err
 			}
+			r.expectsRepeats = r.expectsRepeats || result.Repeats
 			for _, row := range result.Store {
 				stored[row.Partition] = row
 			}

@@ -39,6 +39,13 @@ type Config struct {
 	MaxBatch int
 	// Table has the offsets, and is created if it is missing. It may have a schema. Default: leat_offsets.
 	Table string
+	// HoldKeysIn names a FIFO queue in which the point parks a poison message and the later messages of its key, while the other
+	// keys go on. The projector declares the queue, the point and its parkIn where they are missing, and applies the parked
+	// messages with the same handler. Default: none, so that the point's failure policy stays as it is.
+	HoldKeysIn string
+	// Inbox and InboxTable name the inbox that applies each parked message once, as the arguments of inbox.New do.
+	// Default: the name of the queue, and leat_inbox.
+	Inbox, InboxTable string
 	// Logger reports failed attempts, panics with their stacks, and why the runner waits or skips messages. Default: slog.Default().
 	Logger *slog.Logger
 }
@@ -61,7 +68,8 @@ var ErrOffsetMismatch = errors.New("the stream has other messages than those tha
 // Run returns nil when the context ends or the handler returns client.ErrStop. It returns the handler's error if that
 // stops the point, and may do so if a running handler fails after the context has ended. Its other errors are
 // ErrOffsetMismatch, those of client.Subscribe, a failure to create or access the offsets table, a closed pool, and a
-// wrong password at the first connection.
+// wrong password at the first connection. With HoldKeysIn, it also returns the errors of client.Consume, and point_conflict
+// if the point or the queue has been set up otherwise.
 func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle Handler) error {
 	conn, _ := db.(*pgx.Conn)
 	return project(ctx, &projector{leat: leat, db: apptx.Pgx(db), conn: conn, handle: sharingSingly(handle)}, config)
@@ -118,6 +126,9 @@ func project(ctx context.Context, r *projector, config Config) error {
 	if config.Stream == "" || config.Point == "" {
 		return errors.New("run projection: it needs a stream and a point")
 	}
+	if config.HoldKeysIn == "" && config.Inbox+config.InboxTable != "" {
+		return errors.New("run projection: an inbox needs HoldKeysIn")
+	}
 	r.log = cmp.Or(config.Logger, slog.Default()).With("stream", config.Stream, "point", config.Point)
 	running, stop := context.WithCancel(apptx.WithLogger(ctx, r.log))
 	defer stop()
@@ -153,6 +164,7 @@ type projector struct {
 	fatalErr         atomic.Pointer[error] // the error that ended the projector, unless it was a message's failure
 
 	// txMu guards these fields.
+	expectsRepeats     bool        // holds make the point deliver messages again that are applied
 	hasConnected       bool        // a transaction has begun since the start
 	grantShutdownGrace func() bool // lets the running transaction finish during a shutdown
 
@@ -181,6 +193,13 @@ func (r *projector) run(caller, running context.Context, config Config) error {
 		return fmt.Errorf("prepare offsets %s: %w", r.offsets.table, err)
 	}
 	var watching sync.WaitGroup
+	if config.HoldKeysIn != "" {
+		inbox, err := r.prepareHolding(running, config)
+		if err != nil {
+			return err
+		}
+		watching.Go(func() { r.stopWithError(r.consumeParked(running, inbox, config)) })
+	}
 	watching.Go(func() { r.stopWithError(r.checkOffsetsLoop(running)) })
 	subscription := client.SubscribeConfig{
 		Point: config.Point, From: "earliest", Partitions: config.Partitions, MaxBatch: config.MaxBatch, ReportFailures: true, Logger: config.Logger,
@@ -326,7 +345,7 @@ func (r *projector) apply(ctx context.Context, tx *apptx.Tx, batch []client.Mess
 			break
 		}
 	}
-	if passed > 0 {
+	if passed > 0 && !r.expectsRepeats {
 		r.log.Warn("passed messages that were applied before, or that the point gave up on; to rebuild the read model, delete its offsets",
 			"messages", passed, "table", r.offsets.table)
 	}

@@ -32,11 +32,14 @@ select to_regclass(case when strpos($1, '"."') = 0 then quote_ident(current_sche
 
 // Create creates the table if it does not exist.
 func (b *Inbox) Create(ctx context.Context, db DB) error {
-	_, err := Run(ctx, db, func(tx *Tx) error {
-		return tx.CreateTable(ctx, b.table, tableMissingSQL, "leat_inbox", `consumer text not null, message text not null,
-			at timestamptz not null default clock_timestamp(), primary key (consumer, message)`)
-	})
+	_, err := Run(ctx, db, func(tx *Tx) error { return b.CreateIn(ctx, tx) })
 	return b.wrapError("create", err)
+}
+
+// CreateIn is Create in a running transaction.
+func (b *Inbox) CreateIn(ctx context.Context, tx *Tx) error {
+	return tx.CreateTable(ctx, b.table, tableMissingSQL, "leat_inbox", `consumer text not null, message text not null,
+			at timestamptz not null default clock_timestamp(), primary key (consumer, message)`)
 }
 
 func (b *Inbox) wrapError(action string, err error) error {

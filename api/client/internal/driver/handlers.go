@@ -99,6 +99,9 @@ func (j *job) handle(ctx context.Context, d api.Delivery) error {
 	for _, err := os.Stat(o.Until); o.Until != "" && err != nil; _, err = os.Stat(o.Until) {
 		<-time.After(10 * time.Millisecond) // not in a select: this handler ignores the end of its context
 	}
+	if j.Fixed && o.Do == "throw" {
+		o.Do = ""
+	}
 	if err := j.runInstruction(ctx, d, o); err != nil {
 		return err
 	}

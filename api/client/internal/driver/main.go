@@ -24,9 +24,10 @@ type job struct {
 	Do, URL, Database, Channel, Point string
 	Concurrency, Batch, Partitions    int
 	Manual, Report, NoAutoCause       bool
+	Fixed                             bool // no handler throws
 	Typed, Brief, Batches, Whole      bool
 	FullRetryBatches, IsolateRetries  bool
-	TokenFile                         string
+	TokenFile, Hold, Inbox            string
 	Steps                             []struct{ Method string }
 	Timeout                           float64
 	Messages                          []struct {

@@ -244,8 +244,11 @@ func (j *job) runProjector(ctx context.Context) error {
 	}
 	defer pool.Close()
 	defer emit("returned", eventFields{})
-	config := projection.Config{Stream: j.Channel, Point: j.Point, Partitions: j.Partitions, MaxBatch: j.Batch}
+	config := projection.Config{Stream: j.Channel, Point: j.Point, Partitions: j.Partitions, MaxBatch: j.Batch, HoldKeysIn: j.Hold, Inbox: j.Inbox}
 	apply := func(ctx context.Context, tx pgx.Tx, m client.Message) error {
+		if j.Hold != "" {
+			emit("applying", eventFields{"offset": m.Offset, "version": m.Version, "publishedAt": m.PublishedAt})
+		}
 		if _, err := tx.Exec(ctx, "insert into applied values ($1)", m.MessageID); err != nil {
 			return err
 		}

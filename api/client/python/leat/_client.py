@@ -16,6 +16,8 @@ from leat._decoders import Decoder, with_decoder
 from leat._errors import Error
 from leat._flows import await_flow, complete, page_of
 from leat._history import key_of
+from leat._holding import HoldingProjection
+from leat._inbox import AsyncInbox, Inbox
 from leat._message import BatchHandler, Handler, Message, dumps
 from leat._payload import encode
 from leat._projection import Projection
@@ -510,7 +512,8 @@ class AsyncClient(EventStore, DeadLetters):
         :param member: the name of this subscription at the point. Default: a random one.
         :param auto_commit: False leaves it to commit to move the point.
         :param report_failures: apply the failure policy of the point to exceptions: handle gets the message again
-            after a backoff, until the point parks it or stops. Only the latter ends the subscription.
+            after a backoff, until the point parks it or stops. Only the latter ends the subscription. A new
+            subscription gets one try at the message at which the point has stopped, and waits if that fails.
         :param window_bytes: bounds the size of the messages that the client has received, but not handled. One message
             always fits. Default: 8 MiB, or 2 MiB times the concurrency.
         :param decode: as in consume, but its PayloadError counts as an exception of handle. Erased messages are
@@ -545,6 +548,8 @@ class AsyncClient(EventStore, DeadLetters):
         partitions: int | None = None,
         max_batch: int = 100,
         decode: Decoder | None = None,
+        hold_keys_in: str | None = None,
+        inbox: Inbox | AsyncInbox | None = None,
     ) -> None:
         """Applies a point's messages to a read model in PostgreSQL, each exactly once. It skips erased messages.
 
@@ -562,8 +567,14 @@ class AsyncClient(EventStore, DeadLetters):
         :param partitions: more than 1 lets several runners share the point as a consumer group.
         :param max_batch: the most messages in one transaction.
         :param decode: as in subscribe.
+        :param hold_keys_in: a FIFO queue in which the point parks a poison message and the later messages of its key,
+            while the other keys go on. The runner declares the queue, the point and its parkIn where they are missing,
+            and applies the parked messages with handle. It raises point_conflict if they are set up otherwise.
+        :param inbox: applies each parked message once. Default: the one that is named after the queue.
         """
-        await self._project(stream, point, handle, connect, table, partitions, max_batch, decode, batches=False)
+        await self._project(
+            stream, point, handle, connect, table, partitions, max_batch, decode, hold_keys_in, inbox, batches=False
+        )
 
     async def project_batches(
         self,
@@ -576,12 +587,16 @@ class AsyncClient(EventStore, DeadLetters):
         partitions: int | None = None,
         max_batch: int = 100,
         decode: Decoder | None = None,
+        hold_keys_in: str | None = None,
+        inbox: Inbox | AsyncInbox | None = None,
     ) -> None:
         """Does the same as project, but handle gets all messages of a transaction, to write them in one statement.
 
         If it fails, it gets each of these messages alone, so that only the one at fault counts an attempt.
         """
-        await self._project(stream, point, handle, connect, table, partitions, max_batch, decode, batches=True)
+        await self._project(
+            stream, point, handle, connect, table, partitions, max_batch, decode, hold_keys_in, inbox, batches=True
+        )
 
     async def _project(
         self,
@@ -593,6 +608,8 @@ class AsyncClient(EventStore, DeadLetters):
         partitions: int | None,
         max_batch: int,
         decode: Decoder | None,
+        hold_keys_in: str | None,
+        inbox: Inbox | AsyncInbox | None,
         batches: bool,
     ) -> None:
         if decode is not None:
@@ -600,7 +617,13 @@ class AsyncClient(EventStore, DeadLetters):
             handle = with_decoder(handle, decode)
         parameters = {"name": stream, "point": point, "from": "earliest", "partitions": partitions}
         parameters |= {"key": None, "member": None}
-        await Projection(self, parameters, handle, connect, table, max_batch, batches).run()
+        projection = self, parameters, handle, connect, table, max_batch, batches
+        if hold_keys_in is not None:
+            await HoldingProjection(hold_keys_in, inbox, *projection).run()
+        elif inbox is not None:
+            raise ValueError("inbox needs hold_keys_in")
+        else:
+            await Projection(*projection).run()
 
     async def _subscribe(
         self,

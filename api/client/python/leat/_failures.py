@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 from leat._errors import Error, Stop, decisive, reason
 from leat._message import Message, pauses
 from leat._reader import log
 from leat._transport import is_transient
-from leat._versions import EventStore
+from leat._versions import EventStore, new_report
+from leat.types import PointOutcome
 
 NEEDS = "report_failures needs a point, auto_commit, and a concurrency of 1"
 
@@ -47,18 +49,20 @@ async def until_given_up(
             return failure
         log.warning("%s failed", subject, exc_info=failure)
         found = decisive(failure)
+        report = new_report(f"{type(found).__name__}: {reason(found)}")
+        send = partial(client._report_failure, stream, point, message, report)
         try:
-            result = await client.report_failure(stream, point, message, f"{type(found).__name__}: {reason(found)}")
+            result = await until_known(send, subject, stopped, withdrawn)
         except Exception as error:
             code = error.code if isinstance(error, Error) else ""
             if isinstance(error, Error) and error.problem and error.problem.get("subcode") == "parked":
                 log.warning("%s was parked, and its key is held", subject)
             if code == "point_moved" or (code == "point_taken" and "lease" in message.fields):
                 break
-            if not is_transient(error):
-                error.__context__ = failure
-                return error
-            result = {"outcome": "retry"}
+            error.__context__ = failure
+            return error
+        if result is None:
+            return failure if stopped.done() else Withdrawn()
         if result["outcome"] == "parked":
             log.warning("%s was parked", subject)
             return None
@@ -71,3 +75,22 @@ async def until_given_up(
             break
         failure = await retry()
     return Withdrawn()
+
+
+async def until_known(
+    send: Callable[[], Awaitable[PointOutcome]], subject: str, *ends: asyncio.Future[Any]
+) -> PointOutcome | None:
+    """Repeats a failure report until its outcome is known. Returns None if one of the ends comes first.
+
+    The handler must not get the message meanwhile, because the point may have parked it.
+    """
+    backoff = pauses()
+    while True:
+        try:
+            return await send()
+        except Exception as error:
+            if not is_transient(error):
+                raise
+            log.warning("%s: repeating the report of its failure: %s", subject, error)
+        if (await asyncio.wait(ends, timeout=next(backoff), return_when=asyncio.FIRST_COMPLETED))[0]:
+            return None

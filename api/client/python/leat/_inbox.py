@@ -109,7 +109,10 @@ class Statements:
 
     async def _create(self, connection: Any) -> None:
         tx = self._transaction(connection)
-        await tx.run(partial(self._table.create, tx, MISSING, "leat_inbox", COLUMNS))
+        await tx.run(partial(self._create_in, tx))
+
+    async def _create_in(self, tx: Transaction) -> None:
+        await self._table.create(tx, MISSING, "leat_inbox", COLUMNS)
 
     async def _prune(self, connection: Any, age: Duration) -> int:
         tx = self._transaction(connection)

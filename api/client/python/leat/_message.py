@@ -33,7 +33,7 @@ class Message(Generic[Payload]):
     attempt: int
     """in a queue: 1 for the first delivery"""
     offset: int
-    """in a stream: the message's index, from 0"""
+    """in a stream: the message's index, from 0. A parked message has that of its original"""
     epoch: int
     """in a stream: the offset is valid as long as the stream has this epoch"""
     fields: Any
@@ -51,7 +51,8 @@ class Message(Generic[Payload]):
 
     @property
     def version(self) -> int:
-        """in a versioned stream: the number of the message among those of its key, from 1"""
+        """in a versioned stream: the number of the message among those of its key, from 1. A parked message has that of
+        its original"""
         return int(self.fields.get("version", 0))
 
     @property

@@ -74,6 +74,8 @@ class Projection(Subscription):
         too, and they must not be taken for ones that the broker has redelivered"""
         self.stored_stop = False
         """whether the handler has raised Stop for one of them"""
+        self.expects_repeats = False
+        """whether holds make the point deliver messages again that are applied"""
 
     async def run(self) -> None:
         try:
@@ -92,13 +94,13 @@ class Projection(Subscription):
     async def _read(self) -> None:
         # Reach the database before subscribing, so that a projector that cannot connect does not
         # take the replication point from a working one.
-        task = asyncio.create_task(self.persist([], partial(self.transact, self.offsets.create)))
+        task = asyncio.create_task(self.prepare())
         try:
             await asyncio.wait({task, self.stopped}, return_when=asyncio.FIRST_COMPLETED)
             if task.done():
                 task.result()
                 task = asyncio.create_task(self.watch())
-                await super()._read()
+                await self.follow()
         except Interrupted:
             pass  # it must not reach run, where it would replace the caller's cancellation
         finally:
@@ -108,6 +110,12 @@ class Projection(Subscription):
             await asyncio.gather(task, return_exceptions=True)
         if self.failure is not None and not isinstance(self.failure, Interrupted):
             raise self.failure
+
+    async def prepare(self) -> None:
+        await self.persist([], partial(self.transact, self.offsets.create))
+
+    async def follow(self) -> None:
+        await super()._read()
 
     async def watch(self) -> None:
         """Notices a restore of the read model while no message arrives."""
@@ -157,6 +165,7 @@ class Projection(Subscription):
             while True:
                 check = partial(self.check, firsts, locked)
                 rows, result = await self.persist(locked, partial(self.database.transact, check))
+                self.expects_repeats |= result.get("repeats", False)
                 if "warning" in result:
                     log.warning("point %s: %s", self.point, result["warning"])
                 if "mismatch" in result:
@@ -322,7 +331,7 @@ class Projection(Subscription):
                 await tx.commit()
                 await tx.begin_with_id()
         await self.offsets.save(held)
-        if passed:
+        if passed and not self.expects_repeats:
             text = (
                 "point %s: passed %d messages that were applied before, or that the point gave up on; "
                 "to rebuild, delete its offsets in %s"

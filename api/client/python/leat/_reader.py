@@ -257,8 +257,8 @@ class Reader(ABC):
                 elif (token_by := min(token_by, self.loop.time() + TOKEN_WITHIN)) <= self.loop.time():
                     self.fail(error.__cause__)
                 self.lose(error)
-                if self.loop.time() - began > HANDSHAKE:
-                    pause = pauses()  # the connection was stable, so reset the backoff
+                if self.loop.time() - began > HANDSHAKE or (error.code == "point_moved" and self.connected):
+                    pause = pauses()  # the connection was stable, or has ended without an outage
                 if not self.stopped.done():
                     wait = min(max(next(pause), error.retry_after), token_by - self.loop.time())
                     log.warning("%s: %s; connecting again in %.2f s", self.name(), error, wait)

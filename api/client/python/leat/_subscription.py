@@ -117,6 +117,10 @@ class Subscription(Reader):
         """set when all received messages are handled, and the broker may be waiting for their ack at a held message"""
         self.erasures_due = False
         """whether this connection has yet to ask for erased messages"""
+        self.try_due = False
+        """whether this connection has yet to ask for a try at a stopped point"""
+        self.had: set[str] = set()
+        """with report_failures: the partitions of which it has received messages"""
         self.received = 0
         """the offset after the last received message"""
         self.seen = 0
@@ -140,6 +144,7 @@ class Subscription(Reader):
         if self.paused or frame.get("paused"):
             self.moved = True  # the broker reports erasures only for the messages of this connection
         self.erasures_due = "point" in frame
+        self.try_due = self.report_failures and frame.get("tries", False)
         self.holds_keys = frame.get("holdKeys", False)
         self.generation = generation
         if (count := frame.get("partitionCount", 0)) != self.partition_count:
@@ -165,12 +170,15 @@ class Subscription(Reader):
         with self.lock:
             self._accept([], self.seen)
 
-    def _note_pause(self, reason: str) -> None:
+    def _note_pause(self, reason: str, is_try: bool = False) -> None:
         before, self.paused = self.paused, reason
+        if is_try:
+            log.warning("%s: trying the message at which the point %s has stopped", self.name(), self.point)
         if reason and reason != before:
             log.warning("%s: waiting, because the point %s is paused: %s", self.name(), self.point, reason)
         elif before and not reason:
-            log.info("%s: the point %s was resumed", self.name(), self.point)
+            if not is_try:
+                log.info("%s: the point %s was resumed", self.name(), self.point)
             self.resumed.set_result(None)
             self.resumed = self.loop.create_future()
 
@@ -252,7 +260,7 @@ class Subscription(Reader):
     def hear(self, frame: Any) -> None:
         match frame["type"]:
             case "messages" | "heartbeat" if "next" in frame:
-                self._note_pause(frame.get("paused", ""))
+                self._note_pause(frame.get("paused", ""), frame.get("trying", False))
                 self.window_full |= frame.get("windowFull", False)
                 with self.lock:
                     self._accept(frame.get("messages", []), frame["next"])
@@ -267,6 +275,8 @@ class Subscription(Reader):
     def _accept(self, messages: list[StreamMessage], next: int) -> None:
         reader, stream = self.parameters["reader"] or "", self.parameters["name"]
         for fields in messages:
+            if self.report_failures:
+                self.had.add(fields.get("lease", "0").partition(":")[0])
             if not self.group and fields["offset"] < self.received:
                 continue  # already buffered or handled
             self.received = max(self.received, fields["offset"] + 1)
@@ -479,6 +489,9 @@ class Subscription(Reader):
         if self.erasures_due:
             self.erasures_due = False
             await socket.send({"type": "acceptErased"})
+        if self.try_due:
+            self.try_due = False
+            await socket.send({"type": "acceptTry", "had": sorted(map(int, self.had))})
         if self.auto_due:
             self.auto, self.auto_due = True, False
             await socket.send({"type": "autoCommit"})

@@ -428,7 +428,9 @@ class EventStore(Transport):
 
         If the response is lost, it repeats the report for up to a minute, and the attempt counts once.
         """
-        report = {"reason": reason, "reportId": 1 + random.SystemRandom().getrandbits(31)}
+        return await self._report_failure(stream, point, message, new_report(reason))
+
+    async def _report_failure(self, stream: str, point: str, message: Message, report: Mapping[str, Any]) -> PointOutcome:
         return await retry_until_known(self, lambda: self._send_failure(stream, point, message, report), [])
 
     async def _send_failure(self, stream: str, point: str, message: Message, report: Mapping[str, Any]) -> PointOutcome:
@@ -473,3 +475,8 @@ class EventStore(Transport):
         body = {"offset": offset, "reason": reason}
         result = await self.call("POST", "/v1/streams/{name}/points/{point}/fail", body, name=stream, point=point)
         return str(result["outcome"])
+
+
+def new_report(reason: str) -> dict[str, Any]:
+    """Returns the report of a failed attempt, which counts once however often it is sent."""
+    return {"reason": reason, "reportId": 1 + random.SystemRandom().getrandbits(31)}

@@ -104,7 +104,7 @@ overdue = itertools.count(1)
 
 def fail(message: leat.Message) -> None:
     match message.headers.get("do"):
-        case "throw":
+        case "throw" if not job.get("fixed"):
             raise NoSuchOrder("no order 7")
         case "nested":
             raise NoSuchOrder("no order 7") from ValueError("ü" * 9000 + "the first cause")
@@ -490,7 +490,12 @@ def project() -> Any:
     """The asyncio client returns an awaitable."""
     import psycopg
 
+    def note(message: leat.Message) -> None:
+        if job.get("hold"):
+            say("applying", offset=message.offset, version=message.version, publishedAt=message.fields["publishedAt"])
+
     def apply(cursor: Any, message: leat.Message) -> None:
+        note(message)
         cursor.execute("insert into applied values (%s)", [message.id])
         if message.headers.get("do") == "swallow":
             with suppress(psycopg.Error):
@@ -502,6 +507,7 @@ def project() -> Any:
         plain(handle)(message)
 
     async def apply_async(cursor: Any, message: leat.Message) -> None:
+        note(message)
         await cursor.execute("insert into applied values (%s)", [message.id])
         if message.headers.get("do") == "swallow":
             with suppress(psycopg.Error):
@@ -527,6 +533,8 @@ def project() -> Any:
         return kind.connect(job["database"], autocommit="partitions" in job)
 
     options = {"connect": connect, "partitions": job.get("partitions"), "max_batch": job.get("batch", 100)}
+    options |= {"hold_keys_in": job["hold"]} if job.get("hold") else {}
+    options |= {"inbox": leat.Inbox(job["inbox"])} if job.get("inbox") else {}
     if job.get("batches"):
         return client.project_batches(channel, point, apply_all if SYNC else apply_all_async, **options)
     return client.project(channel, point, apply if SYNC else apply_async, **options)

@@ -166,11 +166,12 @@ def a_group_backs_off_stops_and_skips(s: Stage) -> None:
     assert reader.process.wait(60) != 0
     *_, first, second = reader.said("begin", "at")
     assert reader.said("begin", "id") == [ids[0], ids[1], ids[1]] and second - first >= 0.49
+    generation = s.point()["generation"]
     reader = s.start("subscribe", report=True)
-    eventually(lambda: "no order 7" in reader.err.read_text())
+    eventually(lambda: s.point()["generation"] != generation)  # its one try has failed
     s.call("POST", POINT + "/skip", {"offset": 1})
     eventually(lambda: s.point()["lag"] == 0)
-    assert [id for id in reader.said("begin", "id") if id != ids[0]] == ids[2:]
+    assert [id for id in reader.said("begin", "id") if id != ids[0]] == ids[1:]
     with pytest.raises(leat.Error, match="has skipped offset 1"):
         s.api.wait_for_point(s.channel, "p", 1)
 

@@ -54,7 +54,12 @@ export class Inbox {
 
   /** Creates the table if it does not exist. */
   async create(database: Database | Orm): Promise<void> {
-    await createTable(watchedSql(sqlOf(open(database))), this.table, missing, 'leat_inbox', columns)
+    await this.createWith(watchedSql(sqlOf(open(database))))
+  }
+
+  /** @internal */
+  async createWith(sql: Sql): Promise<void> {
+    await createTable(sql, this.table, missing, 'leat_inbox', columns)
   }
 
   /**
@@ -144,8 +149,8 @@ export class Inbox {
     return Number((await watchedSql(sqlOf(open(database)))(prune, [this.consumer, this.notes, age]))[0]?.count)
   }
 
-  /** Records a message or its business key. Resolves to whether it is new, and to the ID of the transaction. */
-  private async enter(sql: Sql, message: Message, key?: string): Promise<{ first: boolean; id: unknown }> {
+  /** @internal Records a message or its business key. Resolves to whether it is new, and to the ID of the transaction. */
+  async enter(sql: Sql, message: Message, key?: string): Promise<{ first: boolean; id: unknown }> {
     const kind = key ? 'key' : 'id'
     const log = key ? undefined : message.log
     const rows = await rowsOf(message, key)

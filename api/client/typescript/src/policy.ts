@@ -47,7 +47,8 @@ export class FailurePolicy<T> {
 
   /** Subscribes, and handles the messages until the subscription ends. */
   async run(maxBatch: number): Promise<void> {
-    for await (const { messages, gate } of subscribe<T>(this.client, this.stream, this.options, maxBatch)) {
+    const options = { ...this.options, reportFailures: true }
+    for await (const { messages, gate } of subscribe<T>(this.client, this.stream, options, maxBatch)) {
       try {
         await withoutCause(() => this.handle(messages, gate))
       } catch (error) {
@@ -119,7 +120,9 @@ export class FailurePolicy<T> {
         await this.callHandler([gate.current(message)], gate)
         return true
       } catch (failure) {
-        const result = signal?.aborted ? { outcome: 'stopped', retryAfterSeconds: 0 } : await this.report(message, failure)
+        const result = signal?.aborted
+          ? { outcome: 'stopped', retryAfterSeconds: 0 }
+          : await this.report(message, failure, withdrawn)
         if (!result || result.outcome === 'parked') {
           return Boolean(result)
         }
@@ -134,38 +137,49 @@ export class FailurePolicy<T> {
     return false
   }
 
-  private async report(message: StreamMessage<T>, failure: unknown): Promise<Schemas['PointOutcome'] | undefined> {
+  /**
+   * Repeats the report of a failure until its outcome is known. The handler must not get the message meanwhile, because the point
+   * may have parked it. Resolves to undefined if the message is no longer this reader's.
+   */
+  private async report(
+    message: StreamMessage<T>,
+    failure: unknown,
+    withdrawn: AbortSignal,
+  ): Promise<Schemas['PointOutcome'] | undefined> {
+    const { signal } = this
     const subject = `${this.stream}: point ${this.point}: offset ${message.offset} (message ${message.messageId})`
     this.client.warn(`${subject} failed:`, failure)
     const { reason, errorClass } = describe(decisive(failure))
-    try {
-      const result = await this.client.reportFailure(
-        this.stream,
-        this.point,
-        message,
-        errorClass ? `${errorClass}: ${reason}` : reason,
-        this.signal,
-      )
-      if (result.outcome === 'parked') {
-        this.client.warn(`${subject} was parked`)
+    const text = errorClass ? `${errorClass}: ${reason}` : reason
+    const send = this.client.failureReport(this.stream, this.point, message, text, signal)
+    for (const pause = pauses(); !signal?.aborted;) {
+      try {
+        const result = await send()
+        if (result.outcome === 'parked') {
+          this.client.warn(`${subject} was parked`)
+        }
+        return result
+      } catch (error) {
+        if (error instanceof LeatError && error.problem?.subcode === 'parked') {
+          this.client.warn(`${subject} was parked, and its key is held`)
+        }
+        if (error instanceof LeatError && (error.code === 'point_moved' || (error.code === 'point_taken' && message.lease))) {
+          return undefined
+        }
+        if (signal?.aborted) {
+          break
+        }
+        // An error that is no LeatError is that of the token function.
+        if (error instanceof LeatError && !outlasts(error, true)) {
+          throw error
+        }
+        this.client.warn(`${subject}: repeating the report of its failure:`, error)
       }
-      return result
-    } catch (error) {
-      if (error instanceof LeatError && error.problem?.subcode === 'parked') {
-        this.client.warn(`${subject} was parked, and its key is held`)
-      }
-      if (error instanceof LeatError && (error.code === 'point_moved' || (error.code === 'point_taken' && message.lease))) {
+      await sleep(pause(), AbortSignal.any([withdrawn, signal ?? withdrawn]))
+      if (withdrawn.aborted) {
         return undefined
       }
-      if (this.signal?.aborted) {
-        return { outcome: 'retry' }
-      }
-      // An error that is no LeatError is that of the token function.
-      if (error instanceof LeatError && !outlasts(error, true)) {
-        throw error
-      }
-      this.client.warn(`${this.stream}: the failure of message ${message.messageId} was not reported:`, error)
-      return { outcome: 'retry' }
     }
+    return { outcome: 'stopped' }
   }
 }

@@ -4,10 +4,14 @@ import { type BuiltIn, ignore } from './adapter.js'
 import { accepted, adaptOrm } from './adapters/index.js'
 import { fromPool, type Pool } from './adapters/node-postgres.js'
 import { BatchLimit } from './batch_limit.js'
-import { atLeastOne, type BatchOptions } from './consumer.js'
+import { withoutCause } from './causes.js'
+import { atLeastOne, type BatchOptions, Consumer, type Delivery } from './consumer.js'
 import { erased } from './decode.js'
 import { LeatError } from './error.js'
+import { Nack } from './failure.js'
 import type { Gate } from './gate.js'
+import { declareHolding, originalOf } from './holding.js'
+import { Inbox } from './inbox.js'
 import { used } from './json.js'
 import { type Held, Offsets, Outage, type Rows } from './offsets.js'
 import { abortable, pauses, sleep } from './pauses.js'
@@ -25,6 +29,14 @@ export interface ProjectOptions extends BatchOptions, Pick<SubscribeOptions, 'si
   pool: Pool
   /** Has the offsets, and is created if it is missing. It may have a schema. Default: leat_offsets. */
   table?: string
+  /**
+   * A FIFO queue in which the point parks a poison message and the later messages of its key, while the other keys go on. The runner
+   * declares the queue, the point and its parkIn where they are missing, and applies the parked messages with the same handler. It
+   * fails with point_conflict if they are set up otherwise.
+   */
+  holdKeysIn?: string
+  /** Applies each parked message once. Default: the inbox that is named after the queue. */
+  inbox?: Inbox
 }
 
 /** By partition: the first message of a batch. */
@@ -74,6 +86,8 @@ export class Projection<T> {
   /** What has ended the runner, other than a message. */
   private failure: unknown
   private connected = false
+  /** Whether holds make the point deliver messages again that are applied. */
+  private expectsRepeats = false
   private readonly limit: BatchLimit
   /** What the handler has had in the running transaction. */
   private handed: StreamMessage<T>[] = []
@@ -98,6 +112,12 @@ export class Projection<T> {
     this.database = poolOf(options.pool)
     expectName('stream', stream)
     expect('handler', handler, 'function')
+    if (options.holdKeysIn !== undefined) {
+      expectName('holdKeysIn', options.holdKeysIn)
+    }
+    if (options.inbox !== undefined && !(options.holdKeysIn && typeof options.inbox.enter === 'function')) {
+      throw new TypeError('inbox must be an Inbox, and needs holdKeysIn.')
+    }
     this.offsets = new Offsets(options.table ?? 'leat_offsets', stream, point)
     this.signal = AbortSignal.any([this.stop.signal, options.signal ?? this.stop.signal])
     const { maxBatch = 100 } = options
@@ -106,14 +126,20 @@ export class Projection<T> {
 
   async run(): Promise<void> {
     const { stream, point, signal } = this
-    const { partitions } = this.options
+    const { partitions, holdKeysIn } = this.options
     const maxBatch = this.limit.most
     atLeastOne('maxBatch', maxBatch)
     let watching: Promise<unknown> | undefined
+    let repairing: Promise<unknown> | undefined
     try {
       // Reach the database before subscribing, so that a projector that cannot connect does not take the replication
       // point from a healthy one.
       await this.persist([], (tx) => this.offsets.create(tx.sql))
+      if (holdKeysIn) {
+        const inbox = this.options.inbox ?? new Inbox(holdKeysIn)
+        await this.prepareHolding(holdKeysIn, inbox)
+        repairing = this.consumeParked(holdKeysIn, inbox).catch((error) => this.fail(error))
+      }
       watching = this.watch().catch((error) => this.fail(error))
       const onError = (error: unknown) => this.fail(error) // ends a batch that is waiting out an outage
       const options = { point, from: 'earliest', partitions, signal, onError }
@@ -124,7 +150,7 @@ export class Projection<T> {
       }
     } finally {
       this.stop.abort()
-      await watching
+      await Promise.all([watching, repairing])
     }
     if (this.failure) {
       throw this.failure
@@ -140,6 +166,41 @@ export class Projection<T> {
 
   private warn(text: string, cause?: unknown): void {
     this.client.warn(`point ${this.point}: ${text}`, cause)
+  }
+
+  private async prepareHolding(queue: string, inbox: Inbox): Promise<void> {
+    await this.persist([], (tx) => inbox.createWith(tx.sql))
+    const path = { name: this.stream, point: this.point }
+    const body = { partitions: this.options.partitions, holdKeysIn: queue }
+    await this.retry([], () =>
+      declareHolding(this.client, path, body, AbortSignal.any([this.signal, AbortSignal.timeout(alignTimeout)])).catch((error) =>
+        Promise.reject(this.signal.aborted ? interrupted : error),
+      ),
+    )
+  }
+
+  /** Applies the messages of the parking queue until the runner ends. */
+  private consumeParked(queue: string, inbox: Inbox): Promise<void> {
+    const repair = ([parked]: Delivery<T>[], lost: AbortSignal) =>
+      withoutCause(() => this.applyParked(parked as Delivery<T>, inbox, lost)).catch((error) =>
+        Promise.reject(error === interrupted ? new Nack('the projector has ended', { action: 'release' }) : error),
+      )
+    return new Consumer<T>(this.client, queue, repair, { signal: this.signal }, 1).run()
+  }
+
+  /**
+   * Calls the handler for a parked message, unless the inbox has it. It needs no lock on the stored offsets, because the projectors
+   * get no message of this key before the ack.
+   */
+  private applyParked(parked: Delivery<T>, inbox: Inbox, lost: AbortSignal): Promise<void> {
+    return this.persist([], async (tx, spare) => {
+      lost.throwIfAborted()
+      const { first, id } = await inbox.enter(tx.sql, parked)
+      if (first) {
+        spare()
+        await this.handler((await tx.share(id)) as never, [originalOf(parked, this.stream)])
+      }
+    })
   }
 
   /** Notices a restore of the read model while no message arrives. */
@@ -268,7 +329,7 @@ export class Projection<T> {
    */
   private async align(firsts: Firsts): Promise<Rows | undefined> {
     for (let locked: number[] = []; ;) {
-      const { rows, warning, mismatch, discard, lock } = await this.persist(locked, async (tx) => {
+      const { rows, warning, mismatch, discard, lock, repeats } = await this.persist(locked, async (tx) => {
         const held = await this.offsets.lock(tx.sql, locked)
         await this.offsets.bind(tx.sql, [...firsts.values()][0]?.log ?? (await this.logOfBroker()))
         const result = await this.ask(held, firsts)
@@ -278,6 +339,7 @@ export class Projection<T> {
         await this.offsets.save(tx.sql, held)
         return { ...result, rows: held.rows }
       })
+      this.expectsRepeats ||= Boolean(repeats)
       if (warning) {
         this.warn(warning)
       }
@@ -395,7 +457,7 @@ export class Projection<T> {
       }
     }
     await this.offsets.save(tx.sql, held)
-    if (passed > 0) {
+    if (passed > 0 && !this.expectsRepeats) {
       const advice = `to rebuild, delete its offsets in ${this.offsets.table}`
       this.warn(`passed ${passed} messages that were applied before, or that the point gave up on; ${advice}`)
     }

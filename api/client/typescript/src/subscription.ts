@@ -38,7 +38,8 @@ export interface SubscribeOptions {
   autoCommit?: boolean
   /**
    * Applies the failure policy of the point to exceptions: the handler gets the message again after a backoff, until the point
-   * parks it or stops. Only the latter ends the subscription.
+   * parks it or stops. Only the latter ends the subscription. A new subscription gets one try at the message at which the point has
+   * stopped, and waits if that fails.
    */
   reportFailures?: boolean
   /** The broker sends no more while this many bytes of messages wait for the handler. One message always fits. Default: 4 MiB. */
@@ -101,6 +102,8 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private windowFull = false
   /** Whether the broker may wait for an ack before it goes on, at a held message. */
   private holdsKeys = false
+  /** With reportFailures: the partitions of which it has received messages. */
+  private readonly had = new Set<number>()
   private wake = () => {}
   /** Called when the buffer is empty. */
   private drained = () => {}
@@ -335,6 +338,9 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     if (frame.point) {
       this.write({ type: 'acceptErased' })
     }
+    if (frame.tries && this.options.reportFailures) {
+      this.write({ type: 'acceptTry', had: [...this.had] })
+    }
     this.accept([], next)
   }
 
@@ -380,6 +386,9 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
         break
       case 'heartbeat':
         this.windowFull ||= frame.windowFull ?? false
+        if (frame.trying) {
+          this.client.warn(`${this.name}: trying the message at which the point ${this.options.point} has stopped`)
+        }
         this.notePause(frame.paused)
         this.accept([], frame.next as number)
         break
@@ -409,6 +418,9 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     const place = generation ? { stream, epoch, generation, ...(reader && { reader }) } : { stream, epoch }
     for (const wire of messages) {
       const { offset, lease = '' } = wire
+      if (this.options.reportFailures) {
+        this.had.add(Number.parseInt(lease || '0', 10))
+      }
       if (!this.leases && offset < this.received) {
         continue // already buffered or handled
       }

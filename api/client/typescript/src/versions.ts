@@ -439,8 +439,13 @@ export class EventStore extends Transport {
     reason: string,
     signal?: AbortSignal,
   ): Promise<Schemas['PointOutcome']> {
+    return this.failureReport(stream, point, message, reason, signal)()
+  }
+
+  /** @internal Returns a function that sends one report. The attempt counts once, however often it is called. */
+  failureReport(...[stream, point, message, reason, signal]: Parameters<EventStore['reportFailure']>) {
     const reportId = 1 + Math.floor(Math.random() * 2 ** 31)
-    return retryUntilKnown(() => this.sendFailure(stream, point, message, { reason, reportId }, signal), [], signal)
+    return () => retryUntilKnown(() => this.sendFailure(stream, point, message, { reason, reportId }, signal), [], signal)
   }
 
   /** @internal */

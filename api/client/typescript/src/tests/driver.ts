@@ -50,6 +50,9 @@ interface Job {
   partitions?: number
   manual?: boolean
   report?: boolean
+  fixed?: boolean
+  hold?: string
+  inbox?: string
   noAutoCause?: boolean
   tokenFile?: string
   trustEnv?: boolean
@@ -125,7 +128,7 @@ async function handle(message: Delivery | StreamMessage, lost?: AbortSignal): Pr
     await sleep(10)
   }
   const orders: Record<string, () => unknown> = {
-    throw: () => Promise.reject(new NoSuchOrder('no order 7')),
+    throw: () => job.fixed || Promise.reject(new NoSuchOrder('no order 7')),
     nested: () => Promise.reject(new NoSuchOrder('no order 7', { cause: new Error(`${'ü'.repeat(9000)}the first cause`) })),
     snooze: () => existsSync(String(headers.gate)) || Promise.reject(new Snooze('50ms')),
     down: () => existsSync(String(headers.gate)) || Promise.reject(new Error('the service is down')),
@@ -270,6 +273,9 @@ async function project(): Promise<void> {
   const { Pool } = (await import('pg')).default
   const pool = new Pool({ connectionString: job.database })
   const apply = async (tx: Database, message: StreamMessage) => {
+    if (job.hold) {
+      say('applying', { offset: message.offset, version: message.version, publishedAt: message.publishedAt })
+    }
     await tx.query('insert into applied values ($1)', [message.messageId])
     if (message.headers.do === 'swallow') {
       await tx.query('select 1 / 0').catch(() => {})
@@ -284,7 +290,8 @@ async function project(): Promise<void> {
       await apply(tx, message)
     }
   }
-  const options = { pool, signal, partitions: job.partitions, maxBatch: job.batch }
+  const inbox = job.inbox ? new Inbox(job.inbox) : undefined
+  const options = { pool, signal, partitions: job.partitions, maxBatch: job.batch, holdKeysIn: job.hold, inbox }
   await (job.batches ? client.projectBatches(channel, point, applyAll, options) : client.project(channel, point, apply, options))
   say('returned', {})
   await pool.end()
