@@ -53,7 +53,7 @@ func TestOutboxPartiesKilled(t *testing.T) {
 		return serveProcess(t, "--database-url", brokerServer.URL(), "--listen", listen, "--projections=false")
 	}
 	broker := serve()
-	broker.Leat("channel", "declare", "purchases", "--kind", "stream")
+	broker.Leat("channel", "declare", "checkouts", "--kind", "stream")
 	admin := filepath.Join(t.TempDir(), "admin.token")
 	clitest.WriteFile(t, admin, broker.Exits(exitOK, "", "user", "create", "ann", "--role", "admin", "--token").Out)
 	token := broker.Exits(exitOK, "", append([]string{"user", "create", "shop", "--token", "--token-file", admin}, allow...)...).Out
@@ -72,7 +72,7 @@ func TestOutboxPartiesKilled(t *testing.T) {
 		return pool
 	}
 	app, log := poolOf(as("shop")), poolOf(brokerServer.URL())
-	for _, sql := range []string{`table leat.outbox`, `set local role forwarder; select leat.publish('purchases', '0')`} {
+	for _, sql := range []string{`table leat.outbox`, `set local role forwarder; select leat.publish('checkouts', '0')`} {
 		_, err := app.Exec(t.Context(), sql)
 		require.ErrorContains(t, err, "permission denied")
 	}
@@ -82,12 +82,12 @@ func TestOutboxPartiesKilled(t *testing.T) {
 	defer enough()
 	writer.Go(func() {
 		for n := 0; writing.Err() == nil; n += 5 { // a transaction that fails may or may not be in the table sent
-			_, _ = app.Exec(t.Context(), `insert into sent select n + leat.publish('purchases', n::text) from generate_series($1::integer, $1 + 4) n`, n)
+			_, _ = app.Exec(t.Context(), `insert into sent select n + leat.publish('checkouts', n::text) from generate_series($1::integer, $1 + 4) n`, n)
 			pauseFor(writing, 2*time.Millisecond)
 		}
 	})
 
-	const storedSQL = `from leat.events where stream_offset >= 0 and channel_id = (select id from leat.channels where name = 'purchases')`
+	const storedSQL = `from leat.events where stream_offset >= 0 and channel_id = (select id from leat.channels where name = 'checkouts')`
 	stored := func() (n int) {
 		_ = log.QueryRow(t.Context(), `select count(*) `+storedSQL).Scan(&n) // 0 while the server is down
 		return n
