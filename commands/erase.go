@@ -169,8 +169,8 @@ type eraseJob struct {
 func newEraseJob(env *core.Env, req *EraseRequest) *eraseJob {
 	return &eraseJob{
 		EraseRequest: req, env: env, result: Erasure{Next: max(req.From, 1)}, pageSize: initialErasePageSize, countedInDryRun: map[domain.MessageID]bool{},
-		eraseFindings: eraseFindings{firstOffsets: map[domain.ChannelID]int64{}},
-		selection:     erasure.Selection{RoutingKey: req.RoutingKey, Headers: erasure.ParseHeaders(req.Headers)},
+		firstOffsets: map[domain.ChannelID]int64{},
+		selection:    erasure.Selection{RoutingKey: req.RoutingKey, Headers: erasure.ParseHeaders(req.Headers)},
 	}
 }
 

@@ -1,6 +1,7 @@
 package queries_test
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -42,7 +43,6 @@ func TestReconcileAwaitsOutboxes(t *testing.T) {
 	step := b.send("billing", stepLater)
 	commit(0)
 	b.reportForwarded("dead")
-	deadline := time.Since(time.UnixMicro(number(t, b.pool, `select (extract(epoch from min(at)) * 1e6)::bigint from leat.events where kind = 'message.published'`)))
 	commit(1)
 	b.end("billing", step, "ack")
 	b.end("orders", ackedLater, "ack")
@@ -57,8 +57,9 @@ func TestReconcileAwaitsOutboxes(t *testing.T) {
 		require.Equal(t, want, b.of(order, queries.ReconcileFilter{}), order)
 	}
 	require.Equal(t, "missing", b.of(waiting, queries.ReconcileFilter{Within: new(time.Microsecond)}), "it was overdue while the outbox worked")
-	time.Sleep(deadline)
-	require.Equal(t, "undecided in ", b.of(waiting, queries.ReconcileFilter{Within: &deadline}))
+	deadline := time.Microsecond * time.Duration(number(t, b.pool, fmt.Sprint(`
+		select (extract(epoch from min(o.forwarded_until) - min(e.at)) * 1e6)::bigint + 1 from leat.outboxes o, leat.events e where e.position = `, waiting)))
+	require.Equal(t, "undecided in ", b.of(waiting, queries.ReconcileFilter{Within: &deadline}), "it became overdue just afterwards")
 
 	_, page := b.reconcile(queries.ReconcileFilter{Source: "orders", Target: "invoices"})
 	require.EqualValues(t, 3, page.AwaitingOutbox)

@@ -3,7 +3,6 @@ package httpapi_test
 import (
 	"fmt"
 	"log/slog"
-	"strings"
 	"testing"
 	"time"
 
@@ -11,6 +10,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
@@ -40,9 +40,9 @@ func TestCauseThatHasLeftTheLog(t *testing.T) {
 	lost := first.MessageID + 1000
 	admin.change(fmt.Sprintf(`select leat_core.skip_positions(%d); select leat_core.append('log.restored', null, 'leat', '{}', '{"lastPosition": %d}')`, lost+10, lost-1))
 	recent, foreign := admin.publish("orders", `{"payload":1}`), admin.publish("secret", `{"payload":1}`)
-	publish := func(status int, causes ...any) {
+	publish := func(status int, causes ...domain.MessageID) {
 		t.Helper()
-		shop.must(status, "POST", "/v1/channels/invoices/messages", `{"messages":[{"payload":1,"causedBy":`+strings.ReplaceAll(fmt.Sprint(causes), " ", ",")+`}]}`)
+		shop.must(status, "POST", "/v1/channels/invoices/messages", `{"messages":[{"payload":1,"causedBy":[`+api.FormatCauses(causes)+`]}]}`)
 	}
 	publish(201, order, lost, recent)
 	publish(403, order, kept)

@@ -17,7 +17,7 @@ import (
 )
 
 func (a *app) reporter() *reporter {
-	r := &reporter{Config: Config{Name: a.name, From: dbtest.URL(a.db), Broker: a.broker, Logger: slog.New(slog.DiscardHandler)}}
+	r := &reporter{Name: a.name, From: dbtest.URL(a.db), Broker: a.broker, Logger: slog.New(slog.DiscardHandler)}
 	a.t.Cleanup(func() { r.close(context.Background()) })
 	return r
 }
