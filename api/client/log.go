@@ -109,6 +109,8 @@ func setMessageLogIDs(reply any, log domain.LogID) {
 		}
 	case *api.StreamPage:
 		r.Log = log
+	case *api.PointKeysPage:
+		r.Log = log
 	case *api.KeyPage:
 		r.Log = log
 	}

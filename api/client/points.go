@@ -53,6 +53,11 @@ func (c *Client) AlignPoint(ctx context.Context, stream, point string, stored do
 	return call[domain.Alignment](ctx, c, request{method: http.MethodPost, path: pointPath(stream, point, "align"), body: stored})
 }
 
+// ReadPointKeys returns messages from which the rows of a key in a read model are rebuilt. Package projection does this for you.
+func (c *Client) ReadPointKeys(ctx context.Context, stream, point string, r domain.PointKeysRequest) (api.PointKeysPage, error) {
+	return call[api.PointKeysPage](ctx, c, request{method: http.MethodPost, path: pointPath(stream, point, "keys"), body: r})
+}
+
 // SkipPoint moves a replication point past its next message, and resumes it if it has stopped there.
 func (c *Client) SkipPoint(ctx context.Context, stream, point string, skip api.PointSkip) (api.Point, error) {
 	return call[api.Point](ctx, c, request{method: http.MethodPost, path: pointPath(stream, point, "skip"), body: skip})

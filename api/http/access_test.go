@@ -103,6 +103,7 @@ POST /v1/streams/{name}/points/{point}/skip: operator consume
 POST /v1/streams/{name}/points/{point}/reset: operator consume
 POST /v1/streams/{name}/points/{point}/reset/plan: operator consume
 POST /v1/streams/{name}/points/{point}/align: operator consume
+POST /v1/streams/{name}/points/{point}/keys: operator consume
 GET /v1/outboxes/{name}: operator auditor
 PUT /v1/outboxes/{name}/report: operator
 GET /v1/relays: operator auditor

@@ -19,6 +19,7 @@ import (
 // withoutActor lists the routes, other than GET, that append no event with their caller, and why.
 var withoutActor = map[string]string{
 	"POST /v1/streams/{name}/points/{point}/reset/plan": "rolls back what it tries",
+	"POST /v1/streams/{name}/points/{point}/keys":       "only reads",
 
 	"POST /v1/find":         "only reads",
 	"POST /v1/reconcile":    "only reads",

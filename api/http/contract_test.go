@@ -315,6 +315,7 @@ func callAllRoutes(t *testing.T, rewrite func(c *contract, method, path, body st
 	call(200, "POST", "/v1/streams/s/points/p/reset/plan", `{"from":"earliest"}`)
 	call(200, "POST", "/v1/streams/s/points/p/reset", `{"from":"1"}`)
 	call(200, "POST", "/v1/streams/s/points/p/align", `{"locked":[-1]}`)
+	call(200, "POST", "/v1/streams/s/points/p/keys", `{"allKeys":true}`)
 	call(200, "POST", "/v1/streams/s/points/p/fail", `{"offset":1}`)
 	call(200, "PUT", "/v1/streams/s/points/p", `{"match":{}}`)
 	call(201, "PUT", "/v1/streams/s/points/f", `{"from":"earliest","match":{"pattern":"#"}}`)

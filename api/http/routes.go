@@ -76,6 +76,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{post, "/v1/streams/{name}/points/{point}/reset", access.Consume, s.resetPoint, resetPointDoc},
 		{post, "/v1/streams/{name}/points/{point}/reset/plan", access.Consume, s.planReset, planResetDoc},
 		{post, "/v1/streams/{name}/points/{point}/align", access.Consume, s.alignPoint, alignPointDoc},
+		{post, "/v1/streams/{name}/points/{point}/keys", access.Consume, s.streamRead(s.readPointKeys), readPointKeysDoc},
 
 		{get, "/v1/relays", access.Read, s.listRelays, listRelaysDoc},
 		{put, "/v1/relays/{name}", access.Operate, s.declareRelay, declareRelayDoc},

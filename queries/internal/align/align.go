@@ -24,6 +24,8 @@ const (
 	noOffset             domain.Offset = -1
 )
 
+const otherMessages = "The stream has other messages than those that were applied: rebuild the read model."
+
 // Result is the outcome of comparing a replication point with its read model: the response for the client, the offset
 // to reset the point to (nil if none), and the point's generation at that time.
 type Result struct {
@@ -53,7 +55,7 @@ func (a *aligner) compare(ctx context.Context) (domain.Alignment, error) {
 	}
 	for i, row := range a.appliedOffsets {
 		if a.IDs[i] > row.MessageID { // IDs rise with offsets, so a higher ID means that the stream has different messages now
-			return mismatch("The stream has other messages than those that were applied: rebuild the read model."), nil
+			return domain.Alignment{Mismatch: otherMessages}, nil
 		}
 	}
 	partitions, err := a.storedPartitionCount(ctx)

@@ -1967,6 +1967,47 @@ class PointFailure(TypedDict):
     """a random number that makes the request idempotent: repeating the last report with it counts no attempt"""
 
 
+class PointKeysPage(TypedDict):
+    below: int
+    """with offsets: the key's messages below this offset belong in the read model, and the projector will apply the others; without: the end of the stream"""
+    cursor: str
+    """where the next page begins"""
+    epoch: int
+    erased: NotRequired[list[int]]
+    """those of buffered that must not be applied"""
+    messages: list[StreamMessage]
+    """in the order of the stream, without erased ones and those that the point's filter omits"""
+    mismatch: NotRequired[str]
+    """why no key can be rebuilt with these offsets"""
+    more: NotRequired[bool]
+    """true: the pages have not reached below yet"""
+    parkedFrom: NotRequired[int]
+    """only if the point has a parking queue: the lowest offset at which it can still park a message of the key"""
+    partition: int
+    """the row of the stored offsets to lock for the key. If another one was locked, begin the transaction again"""
+    refusal: NotRequired[Literal["parked", "trimmed"]]
+    """why the key's rows have to stay as they are: the parking queue has a message of the key, or retention may have removed one"""
+    repeat: NotRequired[bool]
+    """true: a message of the key was parked from parkedFrom on. Its repair may have overlapped the transaction, so rebuild the key again"""
+
+
+class PointKeysRequest(TypedDict):
+    allKeys: NotRequired[bool]
+    """streams without versions: the page includes the messages of all keys"""
+    buffered: NotRequired[list[int]]
+    """offsets of the key's messages from earlier pages, to learn which of them are erased now"""
+    cursor: NotRequired[str]
+    """from the last response; default: the beginning of the stream"""
+    key: NotRequired[str]
+    """the routing key that is being rebuilt"""
+    offsets: NotRequired[list[StoredOffset]]
+    """all rows that the read model has for this point, read under the lock on the key's partition"""
+    others: NotRequired[list[str]]
+    """streams without versions: more keys whose messages the page includes"""
+    parkedFrom: NotRequired[int]
+    """after the commit: the value in the last response before the lock. The response then only answers repeat"""
+
+
 class PointMember(TypedDict):
     broker: str
     """id of the broker that the consumer is connected to, as in the status"""
