@@ -27,7 +27,8 @@ type job struct {
 	Fixed                             bool // no handler throws
 	Typed, Brief, Batches, Whole      bool
 	FullRetryBatches, IsolateRetries  bool
-	TokenFile, Hold, Inbox            string
+	TokenFile, Hold, Inbox, Gate      string
+	Keys                              []string
 	Steps                             []struct{ Method string }
 	Timeout                           float64
 	Messages                          []struct {
@@ -64,7 +65,7 @@ func run() (err error) {
 	jobs := map[string]func(context.Context) error{
 		"consume": j.consume, "subscribe": j.subscribe, "publish": j.publish, "request": j.sendRequests, "ledger": j.runLedgerScenario,
 		"keys": j.runKeyCalls, "project": j.runProjector, "replace": j.replaceMessages, "triage": j.triageDeadLetters, "transactions": j.runTxScenarios,
-		"calls": j.makeCalls, "wait": j.waitForEach, "methods": j.callEachMethod,
+		"calls": j.makeCalls, "wait": j.waitForEach, "methods": j.callEachMethod, "rebuild": j.rebuildKeys,
 	}
 	return jobs[j.Do](ctx)
 }

@@ -9,6 +9,7 @@ from leat._history import EventData, History, Snapshot
 from leat._inbox import AsyncInbox, Inbox
 from leat._message import Message
 from leat._payload import PayloadError
+from leat._rebuild import RebuildResult
 from leat._snapshots import Snapshots
 from leat._sync import Client
 
@@ -26,6 +27,7 @@ __all__ = [
     "Message",
     "Nack",
     "PayloadError",
+    "RebuildResult",
     "Snapshot",
     "Snapshots",
     "Snooze",

@@ -23,6 +23,7 @@ from leat._payload import encode
 from leat._projection import Projection
 from leat._publisher import GENERATED, Publication, TaskPublisher, new_dedup_id
 from leat._reader import Work
+from leat._rebuild import KeyRebuilds
 from leat._requests import CORRELATION, REPLY_TO, REPLY_TTL, await_reply, persist
 from leat._signals import readers
 from leat._subscription import Subscription
@@ -60,7 +61,7 @@ class SubscribeOptions(TypedDict, total=False):
     window_bytes: int | None
 
 
-class AsyncClient(EventStore, DeadLetters):
+class AsyncClient(EventStore, DeadLetters, KeyRebuilds):
     """Calls a broker from one event loop. Use it with `async with`, or close it."""
 
     def __init__(

@@ -125,6 +125,8 @@ class Client:
     subscribe_batches = reading(AsyncClient.subscribe_batches)
     project = reading(AsyncClient.project)
     project_batches = reading(AsyncClient.project_batches)
+    rebuild_keys = reading(AsyncClient.rebuild_keys)
+    rebuild_keys_batches = reading(AsyncClient.rebuild_keys_batches)
     commit = blocking(AsyncClient.commit)
     request = blocking(AsyncClient.request)
     reply = blocking(AsyncClient.reply)

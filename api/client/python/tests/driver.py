@@ -563,6 +563,10 @@ async def main() -> None:
             import driver_transactions
 
             await driver_transactions.run(SYNC, job, client, say)
+        case "rebuild":
+            import driver_rebuild
+
+            await driver_rebuild.run(SYNC, job, client, say)
         case "keys":
             for given in job["calls"]:
                 await asyncio.gather(*(call_key(given) for _ in range(given.get("times", 1))))

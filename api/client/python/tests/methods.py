@@ -16,6 +16,7 @@ def calls_on(stream: str, database: str) -> dict[str, Callable[[leat.Client], ob
     """Returns the calls in the order in which they have to run. The stream is versioned."""
     queue, connect = stream + ".queue", partial(psycopg.connect, database)
     taken: list[Any] = []
+    rebuild: Any = {"keys": ["ann"], "delete_rows": print, "connect": connect}
 
     def take(*arguments: Any) -> None:
         taken.append(arguments[-1])
@@ -62,5 +63,7 @@ def calls_on(stream: str, database: str) -> dict[str, Callable[[leat.Client], ob
         "subscribe_batches": lambda c: c.subscribe_batches(stream, take, point="b"),
         "project": lambda c: c.project(stream, "q", take, connect=connect),
         "project_batches": lambda c: c.project_batches(stream, "r", take, connect=connect),
+        "rebuild_keys": lambda c: c.rebuild_keys(stream, "q", print, **rebuild),
+        "rebuild_keys_batches": lambda c: c.rebuild_keys_batches(stream, "r", print, **rebuild),
         "close": lambda c: c.close(),
     }

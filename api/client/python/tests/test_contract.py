@@ -63,6 +63,8 @@ def is_retried(job: dict[str, Any], request: bytes) -> bool:
     line = request.partition(b"\r\n")[0].decode()
     if re.match(r"POST /v1/channels/.*/messages", line):
         return b'"dedupId"' in request
+    if job["do"] == "rebuild":
+        return False
     if "/keys/" in line:  # the client's update() retries these requests, but its load() does not
         return job["do"] == "keys" and all(call["method"] != "load" for call in job["calls"])
     return not (re.search(r"/transactions|/flow|minOffset=", line) or (job.get("manual") and "/commit" in line))

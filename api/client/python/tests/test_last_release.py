@@ -40,7 +40,12 @@ RELEASED_DRIVERS: dict[str, list[str | Path]] = {
 POINT = "streams/{name}/points/p"
 REFERENCE = LEAT.parents[1] / "docs/reference"
 
-NEED_TODAYS_BROKER: dict[str, set[str]] = {"go": set(), "python": set(), "typescript": set(), "leat": set()}
+NEED_TODAYS_BROKER: dict[str, set[str]] = {
+    "go": {"ReadPointKeys"},
+    "python": {"rebuild_keys", "rebuild_keys_batches"},
+    "typescript": {"rebuildKeys", "rebuildKeysBatches"},
+    "leat": set(),
+}
 """the methods and commands that are new since the last release, and use a new route or field even without options"""
 
 

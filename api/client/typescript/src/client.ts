@@ -10,6 +10,7 @@ import { type ContentOptions, messageJson, type Received, received } from './pay
 import { FailurePolicy, needs, snoozeWarning } from './policy.js'
 import { Projection, type ProjectOptions } from './projection.js'
 import { generatedPrefix, type Prepared, Publisher, randomId } from './publisher.js'
+import { type AnyRebuildOptions, Rebuilder, type RebuildOptions, type RebuildResult } from './rebuild.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
 import { checkTimeout, TimeLimit, type TimeLimitOptions } from './time_limit.js'
@@ -434,6 +435,65 @@ export class Client extends EventStore {
     const decode = decoding(options.decode)
     const apply: typeof handler = async (tx, messages) => handler(tx, decode ? await Promise.all(messages.map(decode)) : messages)
     return new Projection(this, stream, point, apply, options, true).run()
+  }
+
+  /**
+   * Rebuilds the rows of some routing keys in the read model of a projector, which may be running. It takes that projector's handler
+   * and options. For each key, one transaction calls deleteRows, and applies the key's messages up to where the projector is. Erased
+   * messages are left out, so an erased key ends without rows.
+   *
+   * It refuses a key that has a message in the point's parking queue, or whose messages retention may have removed.
+   *
+   * It waits for locks, and repeats a transaction after a deadlock or a serialization failure. It rejects at any other error, or if
+   * the signal aborts, and can then be called again. The error is offset_mismatch if the projector has never run, or its offsets
+   * belong to another stream.
+   */
+  rebuildKeys<T = unknown>(
+    stream: string,
+    point: string,
+    handler: (tx: Database, message: StreamMessage<T>) => unknown,
+    options: ProjectOptions & RebuildOptions & DecodeOptions<T>,
+  ): Promise<RebuildResult>
+  /** Does the same with the database of an ORM as the pool, and calls both functions with a transaction of that ORM. */
+  rebuildKeys<T, D extends Orm>(
+    stream: string,
+    point: string,
+    handler: (tx: TransactionOf<D>, message: StreamMessage<T>) => unknown,
+    options: Omit<ProjectOptions, 'pool'> & { pool: D } & RebuildOptions<TransactionOf<D>> & DecodeOptions<T>,
+  ): Promise<RebuildResult>
+  async rebuildKeys<T>(
+    stream: string,
+    point: string,
+    handler: (tx: never, message: StreamMessage<T>) => unknown,
+    options: AnyRebuildOptions<T>,
+  ): Promise<RebuildResult> {
+    expect('handler', handler, 'function')
+    const apply = (tx: never, [message]: StreamMessage<T>[]) => handler(tx, message as StreamMessage<T>)
+    return new Rebuilder(this, stream, point, apply, { ...options, maxBatch: 1 }).run()
+  }
+
+  /** Does the same as rebuildKeys with the handler of projectBatches. The messages of a batch have the same key. */
+  rebuildKeysBatches<T = unknown>(
+    stream: string,
+    point: string,
+    handler: (tx: Database, messages: StreamMessage<T>[]) => unknown,
+    options: ProjectOptions & RebuildOptions & DecodeOptions<T>,
+  ): Promise<RebuildResult>
+  /** Does the same with the database of an ORM as the pool, and calls both functions with a transaction of that ORM. */
+  rebuildKeysBatches<T, D extends Orm>(
+    stream: string,
+    point: string,
+    handler: (tx: TransactionOf<D>, messages: StreamMessage<T>[]) => unknown,
+    options: Omit<ProjectOptions, 'pool'> & { pool: D } & RebuildOptions<TransactionOf<D>> & DecodeOptions<T>,
+  ): Promise<RebuildResult>
+  async rebuildKeysBatches<T>(
+    stream: string,
+    point: string,
+    handler: (tx: never, messages: StreamMessage<T>[]) => unknown,
+    options: AnyRebuildOptions<T>,
+  ): Promise<RebuildResult> {
+    expect('handler', handler, 'function')
+    return new Rebuilder(this, stream, point, handler, options).run()
   }
 
   /** Does the same as subscribe, but the handler gets the available messages at once. */

@@ -14,6 +14,7 @@ export { EventData, type History, type HistoryAfter, type Snapshot } from './his
 export { Inbox } from './inbox.js'
 export type { ContentOptions } from './payload.js'
 export type { Pool, ProjectOptions } from './projection.js'
+export type { RebuildOptions, RebuildResult } from './rebuild.js'
 export type { RequestOptions } from './requests.js'
 export type { Snapshots } from './snapshots.js'
 export type { StreamMessage, SubscribeOptions } from './subscription.js'

@@ -468,7 +468,7 @@ export class Projection<T> {
 const interrupted = Symbol('The runner ended while it waited.')
 
 /** A projector runs several transactions at a time, and needs a new connection after an outage. */
-function poolOf(given: unknown): BuiltIn {
+export function poolOf(given: unknown): BuiltIn {
   const pool = Object(given)
   const adapter = adaptOrm(pool) ?? (typeof pool.connect === 'function' && !pool.connectionParameters && fromPool(pool))
   if (!adapter || adapter.inTransaction || adapter.single) {

@@ -125,6 +125,14 @@ test('a handler gets a typed transaction of Drizzle', async (t) => {
     { pool: db, signal, table: 'typed_drizzle.offsets' },
   )
   assert.deepEqual(await orders(), [1, 2, 3])
+  await client.rebuildKeys('typed_drizzle.log', 'p', (tx, { payload }) => tx.insert(table).values({ id: payload }), {
+    pool: db,
+    table: 'typed_drizzle.offsets',
+    keys: [''],
+    deleteRows: (tx) => tx.delete(table),
+    decode: (payload: unknown) => 10 * Number(payload),
+  })
+  assert.deepEqual(await orders(), [20, 30])
 })
 
 test('a handler gets a typed transaction of Kysely, with its plugins', async (t) => {
@@ -193,6 +201,12 @@ test('a handler gets a transaction of Prisma', { skip: !prisma && '.ci/clients i
     tx.order.create({ data: { id: payload } }).then(() => seen(payload))
   await client.project('models_prisma.log', 'p', apply, { pool: db, signal })
   assert.deepEqual(await orders(), [1, 2, 3])
+  await client.rebuildKeys('models_prisma.log', 'p', apply, {
+    pool: db,
+    keys: [''],
+    deleteRows: (tx: Any) => tx.order.deleteMany(),
+  })
+  assert.deepEqual(await orders(), [2, 3])
 })
 
 test("a batch that outlasts Prisma's timeout is divided", { skip: !prisma && '.ci/clients installs Prisma' }, async (t) => {

@@ -38,6 +38,7 @@ interface Job {
     | 'methods'
     | 'keys'
     | 'project'
+    | 'rebuild'
     | 'replace'
     | 'triage'
     | 'transactions'
@@ -68,6 +69,7 @@ interface Job {
   messages: Given[]
   calls: KeyCall[]
   scenarios: Scenario[]
+  keys: string[]
 }
 
 const job: Job = JSON.parse(process.argv[2] ?? '')
@@ -325,6 +327,7 @@ const jobs = {
   triage,
   project,
   transactions: async () => (await import('./driver_transactions.js')).run(job, client, say),
+  rebuild: async () => (await import('./driver_rebuild.js')).run(job, client, say),
   methods: async () => (await import('./driver_methods.js')).run(job, say),
   consume,
   subscribe,

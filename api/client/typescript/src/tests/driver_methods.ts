@@ -62,6 +62,8 @@ export async function run({ url, database, channel: stream }: Job, say: (event: 
     failPoint: (leat) => leat.failPoint(stream, 'p', 1, 'no order 7'),
     project: (leat) => first((handler, signal) => leat.project(stream, 'q', handler, { pool, signal })),
     projectBatches: (leat) => first((handler, signal) => leat.projectBatches(stream, 'r', handler, { pool, signal })),
+    rebuildKeys: (leat) => leat.rebuildKeys(stream, 'q', () => {}, { pool, keys: ['ann'], deleteRows: () => {} }),
+    rebuildKeysBatches: (leat) => leat.rebuildKeysBatches(stream, 'r', () => {}, { pool, keys: ['ann'], deleteRows: () => {} }),
   }
   for (const [name, call] of Object.entries(calls)) {
     await call(new Client(url, { name })).catch((error) => say('failed', { failure: [name, String(error)] }))
