@@ -71,7 +71,7 @@ func (t *torture) startParcels(operating, reading context.Context, operators, re
 		r, way := t.random(fmt.Sprint("projector ", i)), dbtest.NewProxy(t, "tcp", "127.0.0.1:1")
 		readers.Go(func() {
 			for ; reading.Err() == nil; t.pause(reading, 20*time.Millisecond) {
-				p.project(reading, way, r)
+				t.runUntilKilled(reading, "a projector", way, r, time.Second+2*aWhile(r), p.project)
 			}
 		})
 	}
@@ -79,20 +79,26 @@ func (t *torture) startParcels(operating, reading context.Context, operators, re
 	return p
 }
 
-func (p *parcels) declare() *inbox.Inbox {
-	p.Helper()
-	c, policy := p.clients[0], torturePolicy()
+// declareHolding declares a stream, and a point that holds keys in a queue after one failure.
+func (t *torture) declareHolding(stream, point, queue string, streamPolicy api.PolicyPatch, pointSpec api.PointSpec) {
+	t.Helper()
+	c, policy := t.clients[0], torturePolicy()
 	// A point refuses to hold keys in a queue with a TTL or a limit, which make test-hostile adds where a declaration names none.
 	policy.MessageTTL, policy.Limit.Messages = new(api.Duration(0)), new(int64(0))
-	for name, spec := range map[string]api.ChannelSpec{heldStream: {Kind: "stream"}, heldParking: {Mode: "fifo", Policy: policy}} {
-		_, err := c.DeclareChannel(p.Context(), name, spec)
-		require.NoError(p, err)
+	for name, spec := range map[string]api.ChannelSpec{stream: {Kind: "stream", Policy: streamPolicy}, queue: {Mode: "fifo", Policy: policy}} {
+		_, err := c.DeclareChannel(t.Context(), name, spec)
+		require.NoError(t, err)
 	}
-	_, err := c.DeclarePoint(p.Context(), heldStream, heldPoint, api.PointSpec{Partitions: 4})
-	require.NoError(p, err)
-	_, err = c.AlterPoint(p.Context(), heldStream, heldPoint, api.PointPatch{MaxAttempts: new(1), ParkIn: new(heldParking)})
-	require.NoError(p, err)
-	_, err = p.pool.Exec(p.Context(), `create table public.parcel_events (id bigint generated always as identity primary key, key text, number bigint)`)
+	_, err := c.DeclarePoint(t.Context(), stream, point, pointSpec)
+	require.NoError(t, err)
+	_, err = c.AlterPoint(t.Context(), stream, point, api.PointPatch{MaxAttempts: new(1), ParkIn: &queue})
+	require.NoError(t, err)
+}
+
+func (p *parcels) declare() *inbox.Inbox {
+	p.Helper()
+	p.declareHolding(heldStream, heldPoint, heldParking, api.PolicyPatch{}, api.PointSpec{Partitions: 4})
+	_, err := p.pool.Exec(p.Context(), `create table public.parcel_events (id bigint generated always as identity primary key, key text, number bigint)`)
 	require.NoError(p, err)
 	box, err := inbox.New(heldParking, "public.parcel_inbox")
 	require.NoError(p, err)
@@ -122,28 +128,35 @@ func (p *parcels) apply(ctx context.Context, tx pgx.Tx, key string, event parcel
 	return err
 }
 
-// project runs one projector. During the faults, it dies after a while: it loses its way to the broker before it is
-// stopped, so it can neither commit its position nor report a failure.
-func (p *parcels) project(ctx context.Context, way *dbtest.Proxy, r *rand.Rand) {
-	way.PointAt("tcp", strings.TrimPrefix(p.any(r).URL(), "http://"))
-	c, err := client.New("http://"+way.Addr(), client.Options{Token: p.token})
+// runUntilKilled runs a program with a client of its own. During the faults, it dies after its lifetime: it loses its way to
+// the broker before it is stopped, so it can neither commit its position nor report a failure.
+func (t *torture) runUntilKilled(ctx context.Context, what string, way *dbtest.Proxy, r *rand.Rand, lifetime time.Duration,
+	program func(context.Context, *client.Client),
+) {
+	way.PointAt("tcp", strings.TrimPrefix(t.any(r).URL(), "http://"))
+	c, err := client.New("http://"+way.Addr(), client.Options{Token: t.token})
 	if err != nil {
-		p.Error(err)
+		t.Error(err)
 		return
 	}
 	defer c.Close()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	if !p.isCalm() {
-		defer time.AfterFunc(time.Second+2*aWhile(r), func() {
+	if !t.isCalm() {
+		defer time.AfterFunc(lifetime, func() {
 			way.PointAt("tcp", "127.0.0.1:1")
 			way.Cut()
 			stop()
-			p.count("kills of a projector", 1)
+			t.count("kills of "+what, 1)
 		}).Stop()
 	}
+	program(ctx, c)
+}
+
+// project runs one projector.
+func (p *parcels) project(ctx context.Context, c *client.Client) {
 	config := projection.Config{Stream: heldStream, Point: heldPoint, Partitions: 4, Table: "public.parcel_offsets", Logger: slog.New(slog.DiscardHandler)}
-	err = projection.Run(ctx, c, p.pool, config, projection.Typed(func(ctx context.Context, tx pgx.Tx, m client.Message, event parcelEvent) error {
+	err := projection.Run(ctx, c, p.pool, config, projection.Typed(func(ctx context.Context, tx pgx.Tx, m client.Message, event parcelEvent) error {
 		return p.apply(ctx, tx, m.RoutingKey, event)
 	}))
 	if errors.Is(err, projection.ErrOffsetMismatch) {

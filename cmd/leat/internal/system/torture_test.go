@@ -46,9 +46,9 @@ var (
 // fourth round adds a second database (torture_databases_test.go).
 //
 // torture_repairs_test.go has an operator who repairs a consumer group, torture_held_test.go a read model with poison
-// events, torture_crowd_test.go a load on many channels, torture_settings_test.go the settings of the queues,
-// torture_overload_test.go queues whose limit or TTL is reached, torture_patroni_test.go the rounds on Patroni, and
-// torture_hosts_test.go those on several hosts.
+// events, torture_rebuilds_test.go one whose keys are rebuilt, torture_crowd_test.go a load on many channels,
+// torture_settings_test.go the settings of the queues, torture_overload_test.go queues whose limit or TTL is reached,
+// torture_patroni_test.go the rounds on Patroni, and torture_hosts_test.go those on several hosts.
 type torture struct {
 	*testing.T
 	seed     uint64
@@ -219,6 +219,7 @@ func (t *torture) run(faults func()) {
 	})
 	repairs := t.startRepairs(publishing, reading, &publishers, &readers)
 	parcels := t.startParcels(publishing, reading, &publishers, &readers)
+	balances := t.startBalances(publishing, reading, &publishers, &readers)
 	churn := t.startChurn(publishing, &publishers)
 	entities := t.startEntities(publishing, &publishers)
 	t.startCrowd(publishing, reading, &publishers, &readers)
@@ -240,6 +241,7 @@ func (t *torture) run(faults func()) {
 	t.drained(queues)
 	repairs.finish()
 	parcels.finish()
+	balances.finish()
 	tail.finish()
 	group.finish()
 	t.drained(queues) // check that no message has arrived since the queues were first drained
@@ -251,6 +253,7 @@ func (t *torture) run(faults func()) {
 	group.check()
 	repairs.check()
 	parcels.check()
+	balances.check()
 	log.check()
 	churn.check()
 	entities.check()
