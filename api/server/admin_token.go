@@ -19,7 +19,6 @@ import (
 	"leat/eventstore/pgsession"
 	"leat/eventstore/safefile"
 	"leat/eventstore/spec"
-	"leat/migrations"
 	"leat/migrations/pgserver"
 	"leat/queries"
 )
@@ -34,13 +33,8 @@ func RecoverAdmin(ctx context.Context, config Config) (token api.Token, err erro
 			return err
 		}
 		defer pool.Close()
-		switch schema, err := migrations.Inspect(ctx, pool, Functions()...); {
-		case err != nil:
+		if err := RequireSchema(ctx, pool); err != nil {
 			return err
-		case schema.From == 0:
-			return errors.New("no broker has used this database")
-		case schema.From != schema.To:
-			return errors.New("the database belongs to an earlier release: start a broker of this one first")
 		}
 		token, err = grantAdminToken(ctx, pool, commands.NewSecret(), "recovery")
 		return err

@@ -32,6 +32,20 @@ func Functions() []fs.FS {
 	return []fs.FS{eventstore.SQL, projections.SQL, commands.SQL, replication.SQL}
 }
 
+// RequireSchema returns an error unless the database has this release's schema. It is for commands that work without a broker, and
+// therefore do not migrate.
+func RequireSchema(ctx context.Context, pool *pgxpool.Pool) error {
+	switch schema, err := migrations.Inspect(ctx, pool, Functions()...); {
+	case err != nil:
+		return err
+	case schema.From == 0:
+		return errors.New("no broker has used this database")
+	case schema.From != schema.To:
+		return errors.New("the database belongs to an earlier release: use that release's leat, or upgrade the database first")
+	}
+	return nil
+}
+
 // checkDatabases validates, up front, the database settings that are not used until after the schema upgrade.
 func (c *Config) checkDatabases() error {
 	if c.Decoder != replication.PgOutput && c.Decoder != replication.Wal2JSON {

@@ -54,6 +54,9 @@ type directMaintainer struct {
 
 // Verify compares the log with the live views.
 func (d directMaintainer) Verify(ctx context.Context, fromCheckpoint bool, limit int) (api.VerifyResult, error) {
+	if err := server.RequireSchema(ctx, d.pool); err != nil {
+		return api.VerifyResult{}, err
+	}
 	differences, err := d.views.Verify(ctx, fromCheckpoint, limit)
 	result := httpapi.Verified(differences)
 	if err == nil {
@@ -64,6 +67,9 @@ func (d directMaintainer) Verify(ctx context.Context, fromCheckpoint bool, limit
 
 // Rebuild fills the live views from the log.
 func (d directMaintainer) Rebuild(ctx context.Context, wait time.Duration) (api.RebuildResult, error) {
+	if err := server.RequireSchema(ctx, d.pool); err != nil {
+		return api.RebuildResult{}, err
+	}
 	began := time.Now()
 	messages, err := d.views.RebuildAs(ctx, wait, d.actor)
 	return api.RebuildResult{Messages: messages, TookSeconds: api.SecondsOf(time.Since(began))}, eventstore.FromPg(err)

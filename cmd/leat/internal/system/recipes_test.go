@@ -94,6 +94,8 @@ func TestRecipeUpgradeAndDowngrade(t *testing.T) {
 		o.openShop()
 		o.run(recipe(t, "backup.md", "DATABASE=$OWNER"))
 		o.run(database + recipe(t, "upgrade.md", "--dry-run"))
+		require.Contains(t, o.fails(database+"leat verify"), "belongs to an earlier release")
+		require.Contains(t, o.fails(database+"leat rebuild"), "belongs to an earlier release")
 		o.trade() // the old broker still serves
 		o.serve(database + "leat serve")
 		o.trade()
