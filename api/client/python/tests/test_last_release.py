@@ -41,7 +41,7 @@ POINT = "streams/{name}/points/p"
 REFERENCE = LEAT.parents[1] / "docs/reference"
 
 NEED_TODAYS_BROKER: dict[str, set[str]] = {
-    "go": {"ReadPointKeys"},
+    "go": {"Outbox", "ReadPointKeys", "ReportOutbox"},
     "python": {"rebuild_keys", "rebuild_keys_batches"},
     "typescript": {"rebuildKeys", "rebuildKeysBatches"},
     "leat": set(),
