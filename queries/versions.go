@@ -123,8 +123,7 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 	page.Audited = audited.Bool
 	page.Basis = domain.Basis(basis).String()
 	page.BeforeGap = gap.Bool
-	// A snapshot that was made after an erasure lacks that event, even if retention has passed its version since.
-	page.PartlyErased = countsErasures(basis) || page.SnapshotValid && countsErasures(known)
+	page.PartlyErased = basis != nil && basis[2] != 0
 	switch {
 	case f.Backwards && last > page.First:
 		page.Next = last - 1
@@ -134,9 +133,6 @@ func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, 
 	page.explainGaps(f, trimmed.Int64, spent, lost)
 	return page, nil
 }
-
-// countsErasures reports whether a basis, which may be nil, is that of a history with erased versions.
-func countsErasures(basis []int64) bool { return basis != nil && basis[2] > 0 }
 
 // KeyHead is a key with its last message, which is nil if retention has removed it.
 type KeyHead struct {

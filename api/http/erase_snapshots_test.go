@@ -109,8 +109,7 @@ func TestErasureReachesSnapshotsInRarePlaces_Long(t *testing.T) {
 	old.store(201, fmt.Sprintf(`{"Version":1,"State":"x","Basis":%q}`, basis))
 	require.EqualValues(t, 1, s.erase(`{"messageIds":[%d]}`, ids[1]).Snapshots)
 
-	s.must(200, "PATCH", "/v1/channels/s", `{"policy":{"retention":{"messages":1}}}`)
-	s.sql("select leat_core.trim_streams(100)")
+	s.trimTo("s", 1)
 	trimmed := copied.snapshot("x")
 	s.erase(`{"messageIds":[%d]}`, ids[2])
 	copied.store(409, trimmed)
@@ -126,8 +125,7 @@ func TestPartlyErasedKey(t *testing.T) {
 	ann := entity{s, "s", "ann"}
 	partly := func() []bool {
 		page := ann.load("snapshot=0")
-		after := ann.load(fmt.Sprintf("snapshot=%d&basis=%s", page.Version, page.Basis))
-		return []bool{page.PartlyErased, after.PartlyErased, ann.load("").PartlyErased}
+		return []bool{page.PartlyErased, ann.after(page).PartlyErased, ann.load("").PartlyErased}
 	}
 	yes, no := []bool{true, true, true}, []bool{false, false, false}
 	ann.add("ann")
@@ -142,6 +140,65 @@ func TestPartlyErasedKey(t *testing.T) {
 	require.Equal(t, no, partly(), "begun anew")
 	s.erase(`{"messageIds":[%d]}`, first)
 	require.Equal(t, yes, partly())
+}
+
+// after loads the key from a snapshot that was made from an earlier page.
+func (e entity) after(page api.KeyPage) api.KeyPage {
+	return e.load(fmt.Sprintf("snapshot=%d&basis=%s", page.Version, page.Basis))
+}
+
+func (s site) trimTo(stream string, messages int) {
+	s.must(200, "PATCH", "/v1/channels/"+stream, fmt.Sprintf(`{"policy":{"retention":{"messages":%d}}}`, messages))
+	s.sql("select leat_core.trim_streams(100)")
+}
+
+func TestSnapshotOfTrimmedEventsOutlivesTheErasureOfLaterOnes(t *testing.T) {
+	t.Parallel()
+	s := setupEntities(t)
+	ann := entity{s, "s", "ann"}
+	for range 3 {
+		ann.add("ann")
+	}
+	contained := ann.add("ann")
+	snapshot := ann.load("snapshot=0")
+	s.trimTo("s", 2)
+	for range 2 { // the second time, the snapshot itself lacks an erased event
+		later := ann.add("ann")
+		ann.add("ann")
+		s.erase(`{"messageIds":[%d]}`, later)
+		page := ann.after(snapshot)
+		require.True(t, page.SnapshotValid && page.PartlyErased)
+		require.Equal(t, []api.KeyGap{{From: snapshot.Version + 1, To: snapshot.Version + 1, Cause: domain.GapErasure}}, page.Gaps)
+		require.Len(t, page.Messages, 1)
+		snapshot = page
+	}
+	s.erase(`{"messageIds":[%d]}`, ann.add("ann"))
+	require.True(t, ann.after(snapshot).SnapshotValid, "the key's last event")
+	s.erase(`{"messageIds":[%d]}`, contained)
+	require.False(t, ann.after(snapshot).SnapshotValid)
+}
+
+func TestKeyStaysPartlyErasedBehindRetention(t *testing.T) {
+	t.Parallel()
+	s := setupEntities(t)
+	ann := entity{s, "s", "ann"}
+	for _, person := range []string{"ann", "eve", "ann"} {
+		ann.add(person)
+	}
+	s.erase(`{"headers":{"person":"eve"}}`)
+	page := ann.load("snapshot=0")
+	var last domain.MessageID
+	for range 3 { // each snapshot is made from the one before it
+		last = ann.add("ann")
+		s.trimTo("s", 1)
+		page = ann.after(page)
+		require.True(t, page.SnapshotValid && page.PartlyErased)
+	}
+	s.must(201, "POST", "/v1/channels/s/messages",
+		fmt.Sprintf(`{"messages":[{"routingKey":"ann","payload":1,"expectedVersion":%d,"expectedBasis":%q}]}`, page.Version, page.Basis))
+	ann.store(201, fmt.Sprintf(`{"version":%d,"state":1,"basis":%q}`, page.Version, page.Basis))
+	s.erase(`{"messageIds":[%d]}`, last)
+	require.False(t, ann.after(page).SnapshotValid, "the old erasure hides no new one")
 }
 
 func TestTrimmedStreamDoesNotBecomeVersioned(t *testing.T) {

@@ -4,7 +4,7 @@
 --
 --   1  the stream's identity: the time of its declaration in microseconds, XOR the log ID. Before 1.6.0, only that time
 --   2  the stream's epoch
---   3  the number of erased versions of the key
+--   3  the number of erased versions of the key, or -1 if retention has passed all of them, and only a snapshot recalls them
 --   4  the erasure mark, which every erasure changes, when those were counted. While it stays the same, they are not counted again.
 
 -- Returns the elements of the basis that all keys of a stream share. The planner inlines this. The erasure mark counts down
@@ -183,8 +183,13 @@ declare
     span     bigint[];
     low      bigint := trimmed + 1; -- where the key's present history begins
     erased   bigint;
+    later    bigint := 0; -- those of the erased versions that follow the snapshot
+    lacking  boolean := known[3] <> 0; -- the snapshot was made after an erasure
 begin
     valid := taken <= head;
+    if lacking then
+        known[3] := greatest(known[3], 0);
+    end if;
     if spent is not null then
         foreach span slice 1 in array spent loop
             if span[1] in (0, span[2]) then -- all messages of the key were erased, or undone by a restore
@@ -216,7 +221,10 @@ begin
         valid := leat_core.count_erased(channel, key, greatest(taken, low), head, spent) = 0;
         return;
     end if;
-    valid := known[1] in (declared, stream.identity) and (erased = known[3] or erased < known[3] and trimmed > 0);
+    if trimmed > 0 and erased > known[3] then -- the snapshot cannot be rebuilt, and may contain none of the newly erased events
+        later := leat_core.count_erased(channel, key, greatest(taken + 1, low), head, spent);
+    end if;
+    valid := known[1] in (declared, stream.identity) and (erased = known[3] or erased - later <= known[3] and trimmed > 0);
     if valid and known[2] <> stream.epoch then -- the stream was restored: the last message of the snapshot must predate that
         valid := exists (
             select from leat.past_epochs p
@@ -225,6 +233,9 @@ begin
                 where k.channel_id = channel and k.routing_key = key and k.version <= taken
                 order by k.version desc
                 limit 1), -1));
+    end if;
+    if valid and lacking and erased = 0 then
+        basis[3] := -1;
     end if;
 end
 $$;
