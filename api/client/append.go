@@ -197,14 +197,11 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 	if err := config.checkClone(); err != nil {
 		return api.PublishResult{}, err
 	}
-	leave, err := c.turns.take(ctx, entityName{stream, key})
-	if err != nil {
-		return api.PublishResult{}, err
-	}
-	defer leave()
-	load := func() (KeyHistory, error) {
+	turn := c.turns.of(entityName{stream, key})
+	defer turn.leave()
+	load := turn.before(ctx, func(ctx context.Context) (KeyHistory, error) {
 		return c.loadKeyAfterSnapshot(ctx, stream, key, config.Snapshot, config.DedupID)
-	}
+	})
 	return c.loadAndAppend(ctx, stream, key, config, load, func(h KeyHistory) ([]api.Message, error) { return decide(config.isolate(h)) })
 }
 

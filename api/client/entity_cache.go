@@ -99,18 +99,18 @@ func (c *EntityCache[S]) Update(ctx context.Context, stream, key string, config 
 		return result, errSnapshotsConfig
 	}
 	name := entityName{stream, key}
-	leave, err := c.client.turns.take(ctx, name)
-	if err != nil {
+	turn := c.client.turns.of(name)
+	defer turn.leave()
+	if err := turn.wait(ctx); err != nil {
 		return result, err
 	}
-	defer leave()
 	u := cachedUpdate[S]{
 		cache: c, entity: c.take(name), decide: decide,
 		folding: folding[S]{client: c.client, entityName: name, snapshots: c.config.Snapshots, config: config},
 	}
 	var done bool
 	if result, done, err = u.tryRemembered(ctx); !done {
-		load := func() (KeyHistory, error) { return u.load(ctx) }
+		load := turn.before(ctx, u.load)
 		result, err = c.client.loadAndAppend(ctx, stream, key, config, load, func(h KeyHistory) ([]api.Message, error) { return u.decideOnLoaded(ctx, h) })
 		err = u.folding.finish(ctx, err)
 	}

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// turnPatience is how long one turn may hold up the others. Its decision may be waiting for one of them, so they then go on
-// without a turn, which the version check keeps safe.
+// turnPatience is how long one turn may hold up the others. Its decision may be waiting for one of them, so the turn then passes
+// to the next, which the version check keeps safe. If all went on at once, a busy key's line would never form again.
 const turnPatience = time.Second
 
 type entityName struct{ stream, key string }
@@ -21,58 +21,97 @@ type keyTurns struct {
 
 // keyLine has the updates of one key, in order. The first has the turn.
 type keyLine struct {
-	places    list.List // of channels, each of which is closed at its turn
+	turns     list.List // of *keyTurn
 	turnBegan time.Time
 }
 
-// take waits for a turn at a key. Unless it fails, the caller has to call leave.
-func (t *keyTurns) take(ctx context.Context, name entityName) (leave func(), err error) {
-	mine := make(chan struct{})
-	line, place := t.join(name, mine)
-	leave = func() { t.leave(name, line, place) }
-	for left := t.patienceLeft(line, place); left > 0; left = t.patienceLeft(line, place) {
+// keyTurn is the place of one update in its key's line.
+type keyTurn struct {
+	all   *keyTurns
+	name  entityName
+	place *list.Element // nil while it is not in the line
+	begun chan struct{} // closed at its turn
+}
+
+// of returns the turn of a new update. The caller has to call leave.
+func (t *keyTurns) of(name entityName) *keyTurn { return &keyTurn{all: t, name: name} }
+
+// wait returns when the update has the turn. One that has lost its turn goes to the end of the line.
+func (t *keyTurn) wait(ctx context.Context) error {
+	t.join()
+	for left := t.patienceLeft(); left > 0; left = t.patienceLeft() {
 		select {
-		case <-mine:
+		case <-t.begun:
 		case <-time.After(left):
 		case <-ctx.Done():
-			leave()
-			return nil, ctx.Err()
+			return ctx.Err()
 		}
 	}
-	return leave, nil
+	return nil
 }
 
-func (t *keyTurns) join(name entityName, mine chan struct{}) (*keyLine, *list.Element) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	line := t.lines[name]
+// before returns a load that first waits for the turn.
+func (t *keyTurn) before(ctx context.Context, load func(context.Context) (KeyHistory, error)) func() (KeyHistory, error) {
+	return func() (KeyHistory, error) {
+		if err := t.wait(ctx); err != nil {
+			return KeyHistory{}, err
+		}
+		return load(ctx)
+	}
+}
+
+func (t *keyTurn) join() {
+	t.all.mu.Lock()
+	defer t.all.mu.Unlock()
+	if t.place != nil {
+		return
+	}
+	line := t.all.lines[t.name]
 	if line == nil {
 		line = &keyLine{turnBegan: time.Now()}
-		t.lines[name] = line
+		t.all.lines[t.name] = line
 	}
-	return line, line.places.PushBack(mine)
+	t.begun = make(chan struct{})
+	t.place = line.turns.PushBack(t)
 }
 
-// patienceLeft returns how much longer a place has to wait, unless the line moves.
-func (t *keyTurns) patienceLeft(line *keyLine, place *list.Element) time.Duration {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if line.places.Front() == place {
-		return 0
+// patienceLeft ends a turn that has lasted too long. It returns how much longer to wait, unless the line moves.
+func (t *keyTurn) patienceLeft() time.Duration {
+	t.all.mu.Lock()
+	defer t.all.mu.Unlock()
+	line := t.all.lines[t.name]
+	for t.place != nil && line.first() != t {
+		if left := turnPatience - time.Since(line.turnBegan); left > 0 {
+			return left
+		}
+		line.first().remove()
 	}
-	return turnPatience - time.Since(line.turnBegan)
+	return 0
 }
 
-func (t *keyTurns) leave(name entityName, line *keyLine, place *list.Element) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	hadTurn := line.places.Front() == place
-	line.places.Remove(place)
-	if line.places.Len() == 0 {
-		delete(t.lines, name)
+func (t *keyTurn) leave() {
+	t.all.mu.Lock()
+	defer t.all.mu.Unlock()
+	if t.place != nil {
+		t.remove()
+	}
+}
+
+// remove takes the update out of its line. The caller holds the lock.
+func (t *keyTurn) remove() {
+	line := t.all.lines[t.name]
+	hadTurn := line.first() == t
+	line.turns.Remove(t.place)
+	t.place = nil
+	if line.turns.Len() == 0 {
+		delete(t.all.lines, t.name)
 	} else if hadTurn {
 		line.turnBegan = time.Now()
-		next, _ := line.places.Front().Value.(chan struct{})
-		close(next)
+		close(line.first().begun)
 	}
+}
+
+func (l *keyLine) first() *keyTurn {
+	turn, _ := l.turns.Front().Value.(*keyTurn)
+	return turn
 }

@@ -91,14 +91,10 @@ func UpdateState[S any](
 		return api.PublishResult{}, errSnapshotsConfig
 	}
 	name := entityName{stream, key}
-	leave, err := c.turns.take(ctx, name)
-	if err != nil {
-		return api.PublishResult{}, err
-	}
-	defer leave()
+	turn := c.turns.of(name)
+	defer turn.leave()
 	f := folding[S]{client: c, entityName: name, snapshots: snapshots, config: config}
-	load := func() (KeyHistory, error) { return f.load(ctx) }
-	result, err := c.loadAndAppend(ctx, stream, key, config, load, func(h KeyHistory) ([]api.Message, error) {
+	result, err := c.loadAndAppend(ctx, stream, key, config, turn.before(ctx, f.load), func(h KeyHistory) ([]api.Message, error) {
 		state, err := f.fold(h)
 		if err != nil {
 			return nil, err

@@ -4,43 +4,64 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
-from functools import partial
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from leat._transport import Transport
 
 PATIENCE = 1.0
-"""for how many seconds one turn may hold up the others. Its decision may be waiting for one of them, so they then go on
-without a turn, which the version check keeps safe"""
+"""for how many seconds one turn may hold up the others. Its decision may be waiting for one of them, so the turn then
+passes to the next, which the version check keeps safe. If all went on at once, a busy key's line would never form again"""
 
 
 class Line:
     """The updates of one key, in order. The first has the turn."""
 
     def __init__(self) -> None:
-        self.callers: deque[Any] = deque()
+        self.places: deque[Any] = deque()
         """an event for each. Each operation on it is atomic, so a signal handler may update too"""
         self.turn_began = time.monotonic()
 
-    @contextmanager
-    def joined(self, client: Transport) -> Iterator[Callable[[], Awaitable[None]]]:
-        """Holds a place in the line, and yields the function that waits for its turn."""
-        mine = client._new_event()
-        if not self.callers:
-            self.turn_began = time.monotonic()
-        self.callers.append(mine)
-        try:
-            yield partial(self._await_turn, client, mine)
-        finally:
-            if self.callers[0] is mine:
-                self.turn_began = time.monotonic()
-            self.callers.remove(mine)
-            with suppress(IndexError):
-                self.callers[0].set()
+    def first(self) -> Any:
+        with suppress(IndexError):
+            return self.places[0]
 
-    async def _await_turn(self, client: Transport, mine: Any) -> None:
-        while self.callers[0] is not mine and (left := self.turn_began + PATIENCE - time.monotonic()) > 0:
-            await client._wait(mine, left)
+    def join(self, place: Any) -> None:
+        if not self.places:
+            self.turn_began = time.monotonic()
+        self.places.append(place)
+
+    def remove(self, place: Any) -> None:
+        place.set()
+        if self.first() is place:
+            self.turn_began = time.monotonic()
+        with suppress(ValueError):  # it has lost its turn already
+            self.places.remove(place)
+        if first := self.first():
+            first.set()
+
+
+class Turn:
+    """The place of one update in its key's line."""
+
+    def __init__(self, client: Transport, line: Line) -> None:
+        self.client, self.line = client, line
+        self.place: Any = None
+
+    async def wait(self) -> None:
+        """Returns when the update has the turn. One that has lost its turn goes to the end of the line."""
+        line = self.line
+        if self.place and line.first() is self.place:
+            return
+        self.place = self.client._new_event()
+        line.join(self.place)
+        while (first := line.first()) is not self.place and not self.place.is_set():
+            if (left := line.turn_began + PATIENCE - time.monotonic()) > 0:
+                await self.client._wait(self.place, left)
+            else:
+                line.remove(first)
+
+    def close(self) -> None:
+        if self.place:
+            self.line.remove(self.place)

@@ -4,6 +4,7 @@ import dataclasses
 import random
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import closing
 from functools import partial
 from typing import Any, TypeVar
 
@@ -21,7 +22,7 @@ from leat._snapshots import Folding, Snapshots
 from leat._time_limit import TimeLimit
 from leat._tracing import current_span, with_trace
 from leat._transport import Transport, log_header
-from leat._turns import Line
+from leat._turns import Line, Turn
 from leat._values import Duration, Key, duration, seconds, used
 from leat.types import Point, PointOutcome, Published, Transaction, TransactionResult
 
@@ -266,10 +267,12 @@ class EventStore(Transport):
         key, decoded = key_of(key), decoding_history(decode)
         folding = Folding(self, snapshots, key) if snapshots else None
         allow_erased = allow_erased or allow_trimmed
+        turn = Turn(self, self._lines.setdefault((stream, key), Line()))
         caching: Caching | None = None
         start = [] if folding else [snapshot]  # the snapshot that loads start from, once it has been read
 
         async def load() -> tuple[History, list[Published]]:
+            await turn.wait()
             if caching and (loaded := await caching.catch_up(self, dedup_id)):
                 return loaded
             if folding and not start:
@@ -310,8 +313,8 @@ class EventStore(Transport):
                     return stored
             return await self._load_and_append(load, decide_on_loaded, append, dedup_id)
 
-        with self._lines.setdefault((stream, key), Line()).joined(self) as await_turn:
-            await limit.run(await_turn)
+        with closing(turn):
+            await limit.run(turn.wait)
             caching = Caching(cache, stream, key) if cache else None
             try:
                 stored = await limit.run(decide_and_append)

@@ -287,6 +287,9 @@ def snapshots_go_on_after_an_erasure(s: Stage) -> None:
 
     s.call("PATCH", "channels/{name}", {"policy": {"retention": {"messages": 2}}})
     eventually(lambda: s.api.load(s.channel, "eve").first == 4)
+    s.call("PATCH", "channels/{name}", {"policy": {"retention": {"messages": 100}}})
+    for note in s.api.append(s.channel, "ann", 0, 0, expected_version=4):  # they follow her snapshot
+        erase(s, note)
     ann, bob, eve = calls(s, *allowed, fold("eve", allowErased=True, explain=True))
     assert ann["state"] == bob["state"] == [10] * 3
     assert eve["error"] == "history_trimmed" and "allow" not in eve["text"].lower()
@@ -455,10 +458,21 @@ def updates_of_one_key_take_turns(s: Stage) -> None:
         assert sorted(version for each in seen for version in each["stored"]) == [*range(1, 10)]
         return requests
 
-    # On a busy machine, a turn may take more than a second, after which the others rightly go on.
+    # On a busy machine, a turn may take more than a second, after which the next one rightly begins.
     s.declare("stream", versioned=True)
     eventually(lambda: requests_of({"method": "update", "events": [DEPOSIT]}) == "LA" * 9)
     eventually(lambda: requests_of(book(1)) == "LA" + "A" * 8)
+
+
+def the_updates_behind_a_long_turn_still_take_turns(s: Stage) -> None:
+    def conflicts() -> int:
+        call, stalls = {"method": "update", "key": uuid.uuid4().hex, "events": [DEPOSIT], "times": 8}, [1.5]
+        seen, requests = cached(s, call, before={1: lambda: time.sleep(stalls.pop() if stalls else 0)})
+        assert sorted(version for each in seen for version in each["stored"]) == [*range(1, 9)]
+        return requests.count("x")
+
+    s.declare("stream", versioned=True)
+    eventually(lambda: conflicts() == 1)  # on a busy machine, other turns may be long too
 
 
 def an_update_inside_a_decision_waits_only_for_its_key_and_not_for_ever(s: Stage) -> None:
@@ -608,6 +622,7 @@ SCENARIOS = [
     a_cache_notices_the_erasure_of_a_trimmed_event,
     a_partly_erased_key_is_cached_for_those_who_allow_it,
     updates_of_one_key_take_turns,
+    the_updates_behind_a_long_turn_still_take_turns,
     an_update_inside_a_decision_waits_only_for_its_key_and_not_for_ever,
     a_cache_forgets,
     a_repeated_update_with_a_cache_returns_its_first_result,

@@ -280,9 +280,11 @@ export class EventStore extends Transport {
     const decode = decoding(given.decode)
     const folding = snapshots && new Folding(this, snapshots, key)
     const sender = withSignal(this, signal)
+    const turn = this.keyTurns.of(stream, key)
     let caching: Caching<T, S> | undefined
     let start = folding ? undefined : { snapshot: given.snapshot } // where loads start, once the snapshot has been read
     const load = async () => {
+      await turn.wait()
       const caughtUp = await caching?.catchUp(sender, dedupId)
       if (caughtUp) {
         return caughtUp
@@ -331,7 +333,6 @@ export class EventStore extends Transport {
       }
       return this.loadAndAppend(key, load, decideOn, append, { dedupId, signal })
     }
-    const turn = this.keyTurns.join(stream, key)
     try {
       const stored = await limit
         .run(() => decideAndAppend().finally(() => caching?.close()))
