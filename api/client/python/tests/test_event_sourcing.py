@@ -635,7 +635,9 @@ SCENARIOS = [
 ]
 
 # These store a snapshot and also erase. The broker refuses all snapshots during an erasure, so the clients take turns.
+# Any erasure also makes the cache load a partly erased key anew, which would change the count of requests.
 IN_TURN = [
+    a_partly_erased_key_is_cached_for_those_who_allow_it,
     an_update_keeps_its_own_snapshots,
     snapshots_go_on_after_an_erasure,
     no_conversion_is_advised_after_an_erasure,
