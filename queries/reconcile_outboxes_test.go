@@ -71,6 +71,10 @@ func TestReconcileAwaitsOutboxes(t *testing.T) {
 	for _, order := range []domain.MessageID{passedLater, stepLater, ackedLater} {
 		require.Equal(t, "missing", b.of(order, queries.ReconcileFilter{}), order)
 	}
+	b.do(`select leat_core.reset_point('notes', 'p', 'earliest', 0, null, null, 'test')`)
+	commit(1)
+	require.Equal(t, "undecided in ", b.of(passed, queries.ReconcileFilter{}), "a replay has passed it again")
+	require.Equal(t, "missing", b.of(forgotten, queries.ReconcileFilter{}))
 	require.NoError(t, eventstore.New(b.pool).ReportOutbox(t.Context(), "old", nil, eventstore.OutboxReport{}))
 	require.Equal(t, "undecided in ", b.of(forgotten, queries.ReconcileFilter{}), "its forwarder cannot tell yet")
 }

@@ -3,7 +3,6 @@ package reconcile
 import (
 	"cmp"
 	"context"
-	"maps"
 	"slices"
 	"time"
 
@@ -110,8 +109,14 @@ func (w *effectWalk) dateStreamMessages(ctx context.Context, c *channelIncarnati
 			return err
 		}
 		// A message that retention has trimmed by now was finished only by the points that have moved since.
-		moved := &streamProgress{points: maps.Clone(s.points)}
-		maps.DeleteFunc(moved.points, func(_ string, p *pointProgress) bool { return !p.changedSince })
+		moved := &streamProgress{points: map[string]*pointProgress{}}
+		for name, p := range s.points {
+			if p.restartedSince { // it may have passed any message a second time
+				moved.points[name] = &pointProgress{match: p.match, next: make([]domain.Offset, len(p.next))}
+			} else if p.changedSince {
+				moved.points[name] = p
+			}
+		}
 		if err := w.judgeStream(ctx, moved, nodes); err != nil {
 			return err
 		}

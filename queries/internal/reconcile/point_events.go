@@ -60,13 +60,15 @@ func (sought soughtCursors) learn(s *streamProgress, d *pointData) {
 	}
 }
 
-// streamPointsSQL returns the present cursors of a stream's points, and whether an event after the position $2 may have moved them.
+// streamPointsSQL returns the present cursors of a stream's points, and whether an event after the position $2 may have moved them,
+// or even have moved them back.
 const streamPointsSQL = `-- queries.streamPoints
 with changed as materialized (
-    select distinct e.data ->> 'point' as name
+    select e.data ->> 'point' as name, bool_or(e.kind = 'point.created' or e.kind = 'point.reset') as restarted
     from leat_core.rare_events('{point.created,point.committed,point.reset,point.altered}', array[$1::integer], $2) e
+    group by 1
 )
-select p.name, p.match, p.name in (select x.name from changed x),
+select p.name, p.match, p.name in (select x.name from changed x), p.name in (select x.name from changed x where x.restarted),
        array(select c.next_offset from leat.point_cursors c where c.channel_id = p.channel_id and c.name = p.name order by c.partition),
        (select s.first_offset from leat.streams s where s.channel_id = p.channel_id)
 from leat.points p
@@ -95,7 +97,7 @@ func (l *liveEffectLog) streamProgress(ctx context.Context, c *channelIncarnatio
 	sought := soughtCursors{}
 	_, err := stmt.WithGenericPlan(ctx, l.db.Pool, func(row pgx.CollectableRow) (name string, err error) {
 		var p pointProgress
-		err = row.Scan(&name, &p.match, &p.changedSince, &p.next, &s.firstOffset)
+		err = row.Scan(&name, &p.match, &p.changedSince, &p.restartedSince, &p.next, &s.firstOffset)
 		if p.changedSince {
 			clear(p.next)
 			sought[name] = allPartitions(&p)

@@ -25,7 +25,9 @@ type pointProgress struct {
 	match *spec.Match
 	next  []domain.Offset // by partition
 
-	changedSince bool // it has a later event; never set in an archive
+	// These are never set in an archive.
+	changedSince   bool // it has a later event
+	restartedSince bool // it was reset or created later
 }
 
 type streamAt struct {
