@@ -126,8 +126,11 @@ select 'statistics', 'failures',
     'leat failures has keys and reasons of messages that the log has dropped. Erase by routing key, or run leat projection rebuild failures --force.'
 where $3 and exists (select from leat.log_begin b, leat_core.next_event(b.first_position) e, leat.failing_keys k where k.first_at < e.at)`
 
-// finish refreshes the planner statistics, and reports where erased data may remain.
+// finish clears the reports of outboxes and the planner statistics of erased data, and reports where it may remain.
 func (j *eraseJob) finish(ctx context.Context) (*Remains, error) {
+	if err := eventstore.New(j.env.Pool).ForgetOutboxErrors(ctx); err != nil {
+		return nil, err
+	}
 	if err := j.refreshPlannerStats(ctx); err != nil {
 		return nil, err
 	}

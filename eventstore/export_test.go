@@ -17,6 +17,7 @@ func Statements() []string {
 		segmentsSQL, segmentsAtPositionsSQL, segmentOfLeafSQL, lastSegmentSQL, channelNamesSQL, insertSegmentSQL, readEventsSQL, unsaltedPositionsSQL, recordRewritesSQL,
 		expiredSegmentsSQL, pruneSegmentSQL, segmentRootsSQL, segmentToSignSQL, setLogOriginSQL, saveCheckpointSQL, lastCheckpointSQL, channelDeclarationsSQL,
 		channelsInScopeSQL, partitionSpansSQL, gapsWithinSQL, lastRestoreSQL, lastErasureSQL, firstEventSQL, treeStartSQL,
+		outboxesSQL, outboxSQL, replaceReportSQL, firstReportSQL, forgetOutboxErrorsSQL,
 		nightlyArchivesSQL, reportNightlyArchiveSQL, forgetNightlyArchiveSQL, finishNightlyErasureSQL, saveNightlyErasureSQL, nightlyErasuresSQL, noteHoldingArchivesSQL,
 		logDroppedEventSQL, anySealSQL, overwriteKeptDigestsSQL, lockCompactionSQL, logUnchangedSQL, logIdleSQL, planCompactionSQL, packPartitionSQL, stagePartitionSQL, keptEventsSQL, snapshotCatalogSQL, retentionDueSQL, firstPositionSQL, pruneHistorySQL, noteStatisticsStartSQL, pruneCausesSQL, pruneLastingIDsSQL, logBeginSQL, logPartitionsSQL, logPinsSQL, renewViewCheckpointSQL, takeSnapshotSQL, pauseScansSQL, scanLockClassSQL, tryScanLockSQL, pauseSnapshotsSQL, logBaseSQL, dropLogSQL, sealUnchangedSQL, erasuresSQL, findArchiveSQL, appendLogArchivedSQL, takeOverArchiveSQL, requestArchiveCheckSQL, uncheckedRangesSQL, requestKeptCheckSQL, checkDiskSQL, notifyBrokersSQL, notifyQueueSQL, registerBrokerSQL, deregisterBrokerSQL, localSyncCommitSQL, writeReplayMarkerSQL, lastReplayedMarkerSQL,
 	}

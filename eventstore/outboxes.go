@@ -154,3 +154,15 @@ func (s *Store) ReportOutbox(ctx context.Context, name string, forwardedUntil *t
 	}
 	return noOutboxError(name)
 }
+
+const forgetOutboxErrorsSQL = `-- eventstore.forgetOutboxErrors
+update leat.outboxes o set report = o.report - '{failure,refusedRows,setAsideRows}'::text[]`
+
+// ForgetOutboxErrors removes the errors from all reports, because they may quote a message. The report of a silent or retired outbox
+// would keep them for good. A forwarder that runs reports again those that still apply.
+func (s *Store) ForgetOutboxErrors(ctx context.Context) error {
+	if _, err := s.pool.Exec(ctx, forgetOutboxErrorsSQL); err != nil {
+		return fmt.Errorf("remove the errors from the reports of outboxes: %w", FromPg(err))
+	}
+	return nil
+}

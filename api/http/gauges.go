@@ -113,7 +113,7 @@ var relayGauges = []gauge[queries.Relay]{
 var outboxGauges = []gauge[eventstore.Outbox]{
 	{"outbox_reported", "1: a forwarder has reported at some time. With 0, the outbox has no other metrics.", func(o *eventstore.Outbox) float64 { return boolToFloat(o.ReportedAt != nil) }},
 	{"outbox_silent_seconds", "Time since the last report of a forwarder, without the time in which no broker was serving.", ifReported(func(o *eventstore.Outbox) float64 { return o.Silent.Seconds() })},
-	{"outbox_behind_seconds", "Like leat_outbox_oldest_seconds, without the time in which no broker was serving. 0 while LeatOutboxSilent fires.", ifReported(func(o *eventstore.Outbox) float64 { return alerts.OutboxBehind(o).Seconds() })},
+	{"outbox_behind_seconds", "Like leat_outbox_oldest_seconds, without the time in which no broker was serving. 0 if the last report is more than a minute old.", ifReported(func(o *eventstore.Outbox) float64 { return alerts.OutboxBehind(o).Seconds() })},
 	{"outbox_oldest_seconds", "Age of the oldest waiting row at the last report.", ifReported(func(o *eventstore.Outbox) float64 { return o.Report.OldestSeconds })},
 	{"outbox_waiting_rows", "Committed rows that have not reached the broker.", ifReported(func(o *eventstore.Outbox) float64 { return float64(o.Report.Waiting) })},
 	{"outbox_refused_rows", "Rows that the broker refuses. Each holds back its channel.", ifReported(func(o *eventstore.Outbox) float64 { return float64(o.Report.Refused) })},

@@ -79,7 +79,6 @@ func TestOutboxStates(t *testing.T) {
 	expect("the broker has just started", "ok", "")
 
 	s.change(addOldBroker)
-	s.change(`update leat.outboxes set report = report || '{"oldestSeconds": 0}'`)
 	s.publish("leat-outbox.shop", `{"payload":1,"routingKey":"leat-outbox"}`)
 	expect("a forwarder of 1.15.0 has taken over", "ok", "")
 	require.EqualValues(t, 1, s.knownOutbox("shop").Version)
@@ -156,7 +155,11 @@ func TestErasureNamesOutboxesAndPoints(t *testing.T) {
 	s := setup(t)
 	s.declareOutbox("old")
 	s.declareOutbox("shop")
-	s.reportForwarded("shop")
+	s.declareOutbox("retired")
+	for _, name := range []string{"shop", "retired"} {
+		s.must(204, "PUT", "/v1/outboxes/"+name+"/report", `{"waiting":2,"failure":"key ann","refused":1,"refusedRows":[{"row":1,"error":"key ann"}]}`)
+	}
+	s.must(204, "DELETE", "/v1/channels/leat-outbox.retired?force=true", "")
 	s.declare("hub", `{"kind":"exchange","type":"fanout"}`)
 	s.declare("sales", `{"kind":"stream"}`)
 	s.must(201, "PUT", "/v1/links", `{"source":"hub","target":"sales"}`)
@@ -167,10 +170,15 @@ func TestErasureNamesOutboxesAndPoints(t *testing.T) {
 		s.must(201, "PUT", "/v1/streams/sales/points/"+point, `{"from":"earliest"}`)
 		s.must(200, "POST", "/v1/streams/sales/points/"+point+"/commit", fmt.Sprintf(`{"offset":%d}`, offset))
 	}
+	const quoting = `select count(*) from leat.outboxes where report::text like '%key ann%'`
+	s.must(200, "POST", "/v1/erase", `{"routingKey":"ann","dryRun":true}`)
+	require.Equal(t, "2", s.sql(quoting))
 	lines := strings.Split(strings.TrimSpace(string(s.must(200, "POST", "/v1/erase", `{"routingKey":"ann"}`).body)), "\n")
 	var places []string
 	for _, place := range read[api.Erasure](reply{t: t, body: []byte(lines[len(lines)-1])}).Remains.Places {
 		places = append(places, place.Kind+" "+place.Name)
 	}
 	require.Equal(t, []string{"outbox old", "outbox shop", "point sales/passed", "backup "}, places)
+	require.Equal(t, "0", s.sql(quoting))
+	require.EqualValues(t, 2, s.knownOutbox("shop").Report.Waiting)
 }

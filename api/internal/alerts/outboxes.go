@@ -14,9 +14,10 @@ const outboxThreshold = time.Minute
 
 func isSilent(o *eventstore.Outbox) bool { return o.Silent > outboxThreshold }
 
-// OutboxBehind returns the wait that counts for LeatOutboxBehind. The last report of a silent outbox is too old for that.
+// OutboxBehind returns the wait that counts for LeatOutboxBehind. An old report does not count: either the outbox is silent, or a
+// forwarder of 1.15.0 has taken over, and will never replace it.
 func OutboxBehind(o *eventstore.Outbox) time.Duration {
-	if isSilent(o) {
+	if o.ReportedAt == nil || o.Now.Sub(*o.ReportedAt) > outboxThreshold {
 		return 0
 	}
 	return o.Behind
@@ -29,7 +30,7 @@ func OutboxState(o *eventstore.Outbox) string {
 		return "unreported"
 	case isSilent(o):
 		return "silent"
-	case o.Behind <= outboxThreshold:
+	case OutboxBehind(o) <= outboxThreshold:
 		return "ok"
 	case o.Report.Refused > 0:
 		return "blocked"
