@@ -77,7 +77,8 @@ with marked as (
     where p.channel_id = s.channel_id and p.name = $2 and p.paused = $4 and p.generation = $5
     returning p.channel_id, p.failures
 )
-select leat_core.append('point.altered', m.channel_id, nullif($3, ''), null, jsonb_build_object('point', $2::text, 'outcome', 'tried', 'failures', m.failures))
+select leat_core.append('point.altered', m.channel_id, nullif($3, ''), null,
+    jsonb_build_object('point', $2::text, 'outcome', 'tried', 'paused', $4::text, 'failures', m.failures))
 from marked m`
 
 // beginTry begins a try if the point has stopped at the next message of a partition that is new to the subscriber.

@@ -59,6 +59,7 @@ func TestTryResumesAStoppedPoint(t *testing.T) {
 	m := readTry(t, conn)
 	require.Zero(t, m.Offset)
 	require.Contains(t, s.pauseReason(), "the old error", "the alert goes on during the try")
+	require.Empty(t, s.sql("select json_agg(v) from leat_core.verify_streams() v"), "a rebuild of the views keeps the stop too")
 
 	sendFrames(t, conn, fmt.Sprintf(`{"type":"ack","offset":0,"lease":%q}`, m.Lease))
 	requireOffsets(t, conn, 1, 2, 3)
