@@ -272,6 +272,24 @@ func TestHoldingKeysNeedsMoreThanPublishing(t *testing.T) {
 	s.user("eve", "application", may("s", "consume"), may("parked", "consume")).must(200, "PATCH", pointP, `{"holdKeys":true}`)
 }
 
+func TestHoldKeysInNeedsRightsOnlyForWhatIsMissing(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	const hold = `{"holdKeysIn":"parked"}`
+	s.declare("s", `{"kind":"stream"}`)
+	reader := s.user("reader", "application", may("s", "consume"), may("parked", "consume"))
+	parker := s.user("parker", "application", may("s", "consume"), may("parked", "consume", "publish"))
+	require.Contains(t, reader.must(403, "PUT", pointP, hold).problem().Detail, "publish")
+	require.Contains(t, parker.must(403, "PUT", pointP, hold).problem().Detail, "configure")
+	s.must(404, "GET", pointP, "")
+
+	s.user("owner", "application", may("s", "consume"), may("parked", "consume", "publish", "configure")).must(201, "PUT", pointP, hold)
+	reader.must(200, "PUT", pointP, hold)
+	s.must(204, "DELETE", pointP, "")
+	parker.must(201, "PUT", pointP, hold)
+	s.user("stranger", "application", may("s", "consume")).must(403, "PUT", pointP, hold)
+}
+
 func TestHoldKeysInDeclaresWhatIsMissing(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

@@ -305,6 +305,7 @@ type AlignRequest struct {
 	Locked     []int          `json:"locked,omitempty" nullable:"false" doc:"the rows that the caller locked before it read them"`
 	Next       []StoredOffset `json:"next,omitempty" nullable:"false" doc:"the first message of each partition in the batch that the caller is about to apply"`
 	Generation Position       `json:"generation,omitempty" doc:"generation of the point in which that batch was delivered"`
+	Parked     *Offset        `json:"parked,omitempty" doc:"instead of next: the offset of a parked message that the caller is about to apply. The response has discard while the point has yet to pass it again"`
 }
 
 // Alignment tells a projector how to continue. If it is empty, the read model has every message that the replication

@@ -53,7 +53,7 @@ func (offsetMismatchError) Unwrap() error   { return ErrOffsetMismatch }
 // message arrives.
 func (r *projector) checkOffsetsLoop(ctx context.Context) error {
 	for {
-		if _, err := r.alignOffsets(ctx, ctx, nil); err != nil || !supervise.Sleep(ctx, offsetCheckInterval) {
+		if _, err := r.alignOffsets(ctx, ctx, nil, nil); err != nil || !supervise.Sleep(ctx, offsetCheckInterval) {
 			return err
 		}
 	}
@@ -61,8 +61,9 @@ func (r *projector) checkOffsetsLoop(ctx context.Context) error {
 
 // alignOffsets asks the broker to verify the offsets stored in the read model, and that firsts, the next message of each
 // partition, continues from them. It returns the verified offset rows, or nil if the messages must be discarded.
-func (r *projector) alignOffsets(running, working context.Context, firsts map[int]client.Message) (stored offsetRows, err error) {
-	var request domain.AlignRequest
+// With the offset of a parked message instead of firsts, nil means that this message has to wait.
+func (r *projector) alignOffsets(running, working context.Context, firsts map[int]client.Message, parked *domain.Offset) (stored offsetRows, err error) {
+	request := domain.AlignRequest{Parked: parked}
 	for partition, m := range firsts {
 		request.Generation = m.Generation
 		request.Next = append(request.Next, domain.StoredOffset{Partition: partition, Offset: m.Offset, MessageID: m.MessageID})

@@ -6,12 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"time"
 
 	"leat/api"
 	"leat/api/client"
 	"leat/api/internal/apptx"
 	"leat/api/internal/handled"
+	"leat/eventstore/supervise"
 )
+
+const repairCheckInterval = 500 * time.Millisecond
 
 // prepareHolding creates the inbox of the parking queue, and has the broker declare what is missing there.
 func (r *projector) prepareHolding(ctx context.Context, config Config) (*apptx.Inbox, error) {
@@ -39,6 +43,9 @@ func (r *projector) consumeParked(running context.Context, inbox *apptx.Inbox, c
 	// As in the stream, a batch gives what the handler publishes no automatic cause.
 	consumer := client.ConsumeConfig{MaxBatch: 1, Logger: config.Logger}
 	return r.leat.ConsumeBatches(running, config.HoldKeysIn, consumer, func(working context.Context, one []api.Delivery) error {
+		if !r.awaitRepair(running, working, &one[0]) {
+			return client.ErrRelease
+		}
 		err := r.applyParked(running, working, inbox, &one[0])
 		if errors.Is(err, errInterrupted) {
 			return client.ErrRelease
@@ -47,13 +54,38 @@ func (r *projector) consumeParked(running context.Context, inbox *apptx.Inbox, c
 	})
 }
 
-// applyParked calls the handler for a parked message, unless the inbox has it. It needs no lock on the stored offsets, because
-// the projectors get no message of this key before the ack.
+// awaitRepair waits until the read model has all that precedes a parked message, which it may have lost in a restore. It returns
+// false if the projector or the delivery ends first.
+func (r *projector) awaitRepair(running, working context.Context, parked *api.Delivery) bool {
+	for waits := 0; working.Err() == nil; waits++ {
+		stored, err := r.alignOffsets(running, running, nil, parked.Offset)
+		if err != nil {
+			r.stopWithError(err)
+			return false
+		} else if stored != nil {
+			return true
+		}
+		if waits == 0 {
+			r.log.Warn("a parked message waits until the point has passed it again", "message", parked.MessageID)
+		}
+		if !supervise.Sleep(running, repairCheckInterval) {
+			break
+		}
+	}
+	return false
+}
+
+// applyParked calls the handler for a parked message, unless the inbox has it. It locks the stored offset of partition 0, because
+// outside a group, a handler may rely on running alone, and standbys get parked messages too.
 func (r *projector) applyParked(running, working context.Context, inbox *apptx.Inbox, parked *api.Delivery) error {
 	entry := apptx.MessageEntry(apptx.MessageID, handled.Delivery(parked)).WithOrigin()
 	var stop error
-	err := r.transactWithRetry(running, working, nil, func(tx *apptx.Tx) error {
+	rows := []int{0}
+	err := r.transactWithRetry(running, working, rows, func(tx *apptx.Tx) error {
 		stop = nil
+		if _, err := r.offsets.lock(running, tx, rows); err != nil {
+			return err
+		}
 		if first, err := inbox.Enter(working, tx.Query, entry); err != nil || !first {
 			return err
 		}

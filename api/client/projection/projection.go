@@ -288,7 +288,7 @@ func (r *projector) alignAndApply(running, working context.Context, batch []clie
 			return 0, err
 		}
 		if !follows {
-			if h.rows, err = r.alignOffsets(running, working, firsts); err != nil {
+			if h.rows, err = r.alignOffsets(running, working, firsts, nil); err != nil {
 				r.stopWithError(err)
 				return 0, err
 			} else if h.rows == nil {

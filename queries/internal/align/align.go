@@ -43,6 +43,9 @@ func Compare(ctx context.Context, pool *pgxpool.Pool, stream, point string, requ
 	}
 	a := aligner{pool: pool, stream: stream, point: point, request: request}
 	response, err := a.compare(ctx)
+	if err == nil && request.Parked != nil && response.Lock == nil && response.Mismatch == "" && !response.Discard {
+		response.Discard, err = a.isAhead(ctx, *request.Parked)
+	}
 	return Result{response, a.resetTo, a.Generation, a.acceptsReset}, err
 }
 

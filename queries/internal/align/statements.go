@@ -3,6 +3,7 @@ package align
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -154,4 +155,20 @@ where p.channel_id = $1 and p.name = $2`
 func (a *aligner) findFirstRepaired(ctx context.Context, below domain.Offset) (domain.Offset, error) {
 	found, err := query[struct{ Offset domain.Offset }](ctx, a, firstRepairedSQL, a.Channel, a.point, a.newestApplied().MessageID, below)
 	return found.Offset, err
+}
+
+const isAheadSQL = `-- align.isAhead
+select exists (
+    select from leat.points p
+    join leat.point_cursors c on c.channel_id = p.channel_id and c.name = p.name and c.partition = leat_core.partition_at(p, $3)
+    where p.channel_id = $1 and p.name = $2 and c.next_offset <= $3)`
+
+// isAhead reports whether the point has gone back to before a parked message, for a read model that was restored. The copy has to
+// wait then: it would overtake the earlier messages of its key, and its ack would let the point deliver the original too.
+func (a *aligner) isAhead(ctx context.Context, parked domain.Offset) (bool, error) {
+	if parked < slices.Min(a.Cursors) || parked < a.First {
+		return false, nil
+	}
+	found, err := query[struct{ IsAhead bool }](ctx, a, isAheadSQL, a.Channel, a.point, parked)
+	return found.IsAhead, err
 }

@@ -13,11 +13,12 @@ from leat._errors import Error, Nack
 from leat._inbox import Inbox, Statements
 from leat._message import Message, dumps
 from leat._projection import ALIGN_TIMEOUT, Projection
-from leat._reader import Work
+from leat._reader import Work, log
 from leat._transport import is_transient
 from leat._values import used
 
 PREFETCH = 20
+CHECK_EVERY = 0.5
 
 
 class HoldingProjection(Projection):
@@ -72,7 +73,8 @@ class HoldingProjection(Projection):
 
     async def repair(self, batch: list[Message]) -> None:
         try:
-            stop = await self.persist([], partial(self.transact, self.apply_parked, batch[0]))
+            await self.await_repair(batch[0])
+            stop = await self.persist([0], partial(self.transact, self.apply_parked, batch[0]))
         except Interrupted:
             raise Nack("the projector has ended", action="release") from None
         finally:
@@ -80,12 +82,25 @@ class HoldingProjection(Projection):
         if stop:
             raise stop
 
+    async def await_repair(self, parked: Message) -> None:
+        """Waits until the read model has all that precedes a parked message, which it may have lost in a restore."""
+        is_ready = partial(self.align, {}, parked.fields.get("offset"))
+        try:
+            if await is_ready() is None:
+                log.warning("point %s: parked message %d waits until the point has passed it again", self.point, parked.id)
+                while await is_ready() is None:
+                    await asyncio.wait({self.stopped}, timeout=CHECK_EVERY)
+        except Exception:  # align has stopped the projector, and the message is not to blame
+            raise Interrupted from None
+
     async def apply_parked(self, parked: Message) -> BaseException | None:
         """Calls the handler, unless the inbox has the message. Returns the Stop that the handler has raised.
 
-        It needs no lock on the stored offsets, because the projectors get no message of this key before the ack.
+        It locks the stored offset of partition 0, because outside a group, a handler may rely on running alone, and
+        standbys get parked messages too.
         """
         tx = self.database.tx
+        await self.offsets.lock([0])
         is_new, _ = await self.inbox._enter(tx, parked, None)
         if is_new:
             self.applying = True

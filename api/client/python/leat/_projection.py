@@ -155,15 +155,16 @@ class Projection(Subscription):
             log.warning("point %s: looking for a frozen runner: %s", self.point, error)
         return False
 
-    async def align(self, firsts: Mapping[int, Message]) -> Rows | None:
+    async def align(self, firsts: Mapping[int, Message], parked: int | None = None) -> Rows | None:
         """Has the broker check the stored offsets, and whether these messages follow them.
 
-        Returns the rows that were checked, or None if the messages have to be discarded.
+        Returns the rows that were checked, or None if the messages have to be discarded. With the offset of a parked
+        message instead, None means that this message has to wait.
         """
         locked: list[int] = []
         try:
             while True:
-                check = partial(self.check, firsts, locked)
+                check = partial(self.check, firsts, locked, parked)
                 rows, result = await self.persist(locked, partial(self.database.transact, check))
                 self.expects_repeats |= result.get("repeats", False)
                 if "warning" in result:
@@ -178,7 +179,7 @@ class Projection(Subscription):
             self.fail(error)  # stop the projector first, so that no message is blamed for the error
             raise
 
-    async def check(self, firsts: Mapping[int, Message], locked: list[int]) -> tuple[Rows, Alignment]:
+    async def check(self, firsts: Mapping[int, Message], locked: list[int], parked: int | None) -> tuple[Rows, Alignment]:
         log_id = next(iter(firsts.values())).log if firsts else await self.log_of_broker()
         held = await self.database.run(self.offsets.lock, locked)
         await self.database.run(self.offsets.bind, log_id)
@@ -188,9 +189,10 @@ class Projection(Subscription):
             "next": [{"partition": n, "offset": m.offset, "messageId": m.id} for n, m in firsts.items()],
             "generation": max((m.generation for m in firsts.values()), default=0),
         }
+        body = used(body) | ({} if parked is None else {"parked": parked})
         path, names = "/v1/streams/{name}/points/{point}/align", {"name": self.parameters["name"], "point": self.point}
         try:
-            result: Alignment = await self.client._send("POST", path, names, dumps(used(body)).encode(), ALIGN_TIMEOUT)
+            result: Alignment = await self.client._send("POST", path, names, dumps(body).encode(), ALIGN_TIMEOUT)
         except Exception as error:
             if not (isinstance(error, Error) and error.code in ("point_not_found", "channel_not_found")):
                 raise_outage(error)

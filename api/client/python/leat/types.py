@@ -60,6 +60,8 @@ class AlignRequest(TypedDict):
     """the first message of each partition in the batch that the caller is about to apply"""
     offsets: NotRequired[list[StoredOffset]]
     """all rows that the read model has for this point"""
+    parked: NotRequired[int]
+    """instead of next: the offset of a parked message that the caller is about to apply. The response has discard while the point has yet to pass it again"""
 
 
 class Alignment(TypedDict):

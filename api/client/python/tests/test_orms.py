@@ -435,6 +435,28 @@ def test_a_lost_connection_of_an_orm_counts_no_attempt(model: ReadModel, name_of
     assert model.applied() == ids and not model.parked()
 
 
+@pytest.mark.parametrize("name_of_mode", ["django", "session", "async session", "async asyncpg"])
+def test_an_orm_repairs_a_held_key(model: ReadModel, name_of_mode: str) -> None:
+    s, failed = model.stage, list[int]()
+    sync = not name_of_mode.startswith("async ")
+    mode = (PLAIN if sync else ASYNCHRONOUS)[name_of_mode.split()[-1]]
+    s.call("PATCH", "streams/{name}/points/p", {"parkIn": ""})
+    held = s.publish("", "", key="a")
+
+    async def apply(tx: Any, message: leat.Message) -> None:
+        await mode.execute(tx, insert(message.id))
+        if len(failed) < 2 and message.id == held[0]:  # in its batch, and alone
+            failed.append(message.id)
+            raise KeyError
+        if message.id == held[-1]:
+            raise leat.Stop
+
+    handle = partial(to_its_end, apply) if sync else apply
+    s.api.project(s.channel, "p", handle, connect=partial(mode.connect, model.url), hold_keys_in=s.channel + ".held")
+    assert model.sql(APPLIED) == held
+    assert model.sql(f"select 1 from {{0}}.leat_inbox where consumer = '{s.channel}.held'"), "nothing was parked"
+
+
 class DbApi(leat.Adapter):
     def query(self, statement: str, values: tuple[Any, ...]) -> list[Any]:
         with closing(self.connection.cursor()) as cursor:

@@ -134,6 +134,59 @@ def an_outage_costs_a_repair_no_attempt(s: Stage) -> None:
     assert model.applied() == ids
 
 
+def a_repair_waits_for_what_a_restore_has_lost(s: Stage, **point: object) -> None:
+    model = ReadModel(s)
+    queue = declare_holding(s, **point)
+    ids = s.publish("", key="a")
+    old = model.run()
+    assert model.applied() == ids
+    model.sql("create table {0}.backup as table {0}.leat_offsets")
+    ids += s.publish("", "throw", "", key="a")
+    assert model.applied() == ids[:2]
+    old.stop()
+    model.sql(f"delete from {{0}}.applied where id = {ids[1]}")
+    model.sql("delete from {0}.leat_offsets; insert into {0}.leat_offsets table {0}.backup")
+    s.call("PATCH", POINT, {"paused": "so that the queue is first"})
+    new = model.run(hold=queue, fixed=True)
+    eventually(lambda: "has passed it again" in new.err.read_text())
+    s.call("PATCH", POINT, {"paused": ""})
+    eventually(lambda: all_repaired(s))
+    assert model.applied() == ids
+
+
+def a_repair_waits_in_a_group_too(s: Stage) -> None:
+    a_repair_waits_for_what_a_restore_has_lost(s, partitions=4)
+
+
+def a_wrong_read_model_gets_no_repair(s: Stage) -> None:
+    model = ReadModel(s)
+    queue = declare_holding(s)
+    ids = s.publish("", "throw", key="a")
+    old = model.run()
+    assert model.applied() == ids[:1]
+    old.stop()
+    model.sql("delete from {0}.applied; delete from {0}.leat_offsets")
+    assert "no stored offset" in refusal(model.run(hold=queue, fixed=True))
+    assert model.applied() == [] and s.point()["heldKeys"] == 1
+
+
+def a_repair_does_not_run_beside_the_projector(s: Stage) -> None:
+    """The transaction stands for the active projector, whose handler may read a total and write it back."""
+    model = ReadModel(s)
+    queue = declare_holding(s)
+    ids = s.publish("", "throw", key="a")
+    old = model.run()
+    assert model.applied() == ids[:1]
+    old.stop()
+    with psycopg.connect(s.database) as active:
+        active.execute(f"select from {model.role}.leat_offsets where partition = 0 for update")
+        standby = model.run(hold=queue, fixed=True)
+        eventually(lambda: model.sql("select pid from pg_stat_activity where usename = '{0}' and wait_event = 'transactionid'"))
+        assert not standby.said("applying", "offset")
+    eventually(lambda: all_repaired(s))
+    assert model.applied() == ids
+
+
 def the_option_names_what_is_wrong(s: Stage) -> None:
     model = ReadModel(s, maxAttempts=1)
     assert "no FIFO queue" in refusal(model.run(hold=s.channel + ".parked"))
@@ -245,6 +298,10 @@ def nobody_else_gets_a_try(s: Stage) -> None:
         the_option_can_name_the_inbox,
         a_whole_rebuild_parks_and_repairs_again,
         an_outage_costs_a_repair_no_attempt,
+        a_repair_waits_for_what_a_restore_has_lost,
+        a_repair_waits_in_a_group_too,
+        a_wrong_read_model_gets_no_repair,
+        a_repair_does_not_run_beside_the_projector,
         the_option_names_what_is_wrong,
         holds_in_a_group_cause_no_warning,
         a_hold_is_no_reason_to_back_off,

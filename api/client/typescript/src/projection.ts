@@ -52,6 +52,7 @@ interface Applied<T> {
 }
 
 const watchEvery = 5000
+const checkRepairEvery = 500
 const alignTimeout = 15_000
 const grace = 10_000 // ms for which a shutdown waits for a transaction that has called the handler
 const frozenAfter = 10 // seconds that a blocking projector may idle in a transaction before its session is ended
@@ -189,18 +190,35 @@ export class Projection<T> {
   }
 
   /**
-   * Calls the handler for a parked message, unless the inbox has it. It needs no lock on the stored offsets, because the projectors
-   * get no message of this key before the ack.
+   * Calls the handler for a parked message, unless the inbox has it. It locks the stored offset of partition 0, because outside a
+   * group, a handler may rely on running alone, and standbys get parked messages too.
    */
-  private applyParked(parked: Delivery<T>, inbox: Inbox, lost: AbortSignal): Promise<void> {
-    return this.persist([], async (tx, spare) => {
+  private async applyParked(parked: Delivery<T>, inbox: Inbox, lost: AbortSignal): Promise<void> {
+    await this.awaitRepair(parked, lost)
+    await this.persist([0], async (tx, spare) => {
       lost.throwIfAborted()
+      await this.offsets.lock(tx.sql, [0])
       const { first, id } = await inbox.enter(tx.sql, parked)
       if (first) {
         spare()
         await this.handler((await tx.share(id)) as never, [originalOf(parked, this.stream)])
       }
     })
+  }
+
+  /** Waits until the read model has all that precedes a parked message, which it may have lost in a restore. */
+  private async awaitRepair({ offset, messageId }: Delivery<T>, lost: AbortSignal): Promise<void> {
+    try {
+      for (let waits = 0; !lost.aborted && !(await this.align(new Map(), offset)); waits++) {
+        if (waits === 0) {
+          this.warn(`parked message ${messageId} waits until the point has passed it again`)
+        }
+        await sleep(checkRepairEvery, this.signal)
+      }
+    } catch (error) {
+      this.fail(error)
+      throw interrupted // the message is not to blame
+    }
   }
 
   /** Notices a restore of the read model while no message arrives. */
@@ -325,14 +343,14 @@ export class Projection<T> {
 
   /**
    * Has the broker check the stored offsets, and whether these messages follow them. Resolves to the rows that were checked, or to
-   * undefined if the messages have to be discarded.
+   * undefined if the messages have to be discarded, or if the parked message with this offset has to wait.
    */
-  private async align(firsts: Firsts): Promise<Rows | undefined> {
+  private async align(firsts: Firsts, parked?: number): Promise<Rows | undefined> {
     for (let locked: number[] = []; ;) {
       const { rows, warning, mismatch, discard, lock, repeats } = await this.persist(locked, async (tx) => {
         const held = await this.offsets.lock(tx.sql, locked)
         await this.offsets.bind(tx.sql, [...firsts.values()][0]?.log ?? (await this.logOfBroker()))
-        const result = await this.ask(held, firsts)
+        const result = await this.ask(held, firsts, parked)
         for (const row of result.store ?? []) {
           held.rows.set(row.partition, row)
         }
@@ -362,13 +380,14 @@ export class Projection<T> {
     }
   }
 
-  private async ask({ rows, locked }: Held, firsts: Firsts): Promise<Schemas['Alignment']> {
+  private async ask({ rows, locked }: Held, firsts: Firsts, parked?: number): Promise<Schemas['Alignment']> {
     const next = [...firsts].map(([partition, { offset, messageId }]) => ({ partition, offset, messageId }))
     const body = {
       offsets: used([...rows.values()]),
       locked: used(locked),
       next: used(next),
       generation: [...firsts.values()][0]?.generation,
+      parked,
     }
     const input = { path: { name: this.stream, point: this.point }, body }
     try {
