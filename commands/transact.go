@@ -107,9 +107,22 @@ func (b Broker) arrangePublishes(ctx context.Context, t Transaction, staged []*p
 	}
 	meet, err := b.publisher.Arrange(ctx, staged)
 	if meet && t.Disjoint {
-		return &domain.Error{Code: domain.InvalidField, Index: -1, Field: "disjoint", Message: "does not hold, because links bring these channels together"}
+		return notDisjointError()
 	}
 	return err
+}
+
+// recheckDisjoint follows the writes, which may have followed a link that was declared after arrangePublishes.
+func recheckDisjoint(ctx context.Context, tx pgx.Tx, staged []*publish.Staged) error {
+	meet, err := publish.Meet(ctx, tx, staged)
+	if meet {
+		return notDisjointError()
+	}
+	return err
+}
+
+func notDisjointError() error {
+	return &domain.Error{Code: domain.InvalidField, Index: -1, Field: "disjoint", Message: "does not hold, because links bring these channels together"}
 }
 
 // transactAlone runs a transaction step by step, with a commit of its own. It waits for locks as long as a publish does.
@@ -155,8 +168,10 @@ func (b Broker) tryTransaction(ctx context.Context, t Transaction, staged []*pub
 		if err != nil {
 			return stmt.NotExecuted(err)
 		}
-		result, err = cancelAndPublish(ctx, tx, t, staged, cause)
-		return err
+		if result, err = cancelAndPublish(ctx, tx, t, staged, cause); err != nil || !t.Disjoint {
+			return err
+		}
+		return recheckDisjoint(ctx, tx, staged)
 	})
 	if err != nil {
 		return TransactionResult{}, eventstore.FromPg(err)

@@ -83,7 +83,7 @@ func (b Broker) asGroupMember(ctx context.Context, t Transaction, staged []*publ
 	for _, req := range t.Ack {
 		m.items += len(req.Receipts)
 	}
-	if len(t.Cancel) > 0 || m.items > batch.MinItems {
+	if len(t.Cancel) > 0 || t.Disjoint || m.items > batch.MinItems {
 		return nil
 	}
 	for _, req := range t.Ack {

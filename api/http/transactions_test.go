@@ -2,8 +2,11 @@ package httpapi_test
 
 import (
 	"fmt"
+	"sync"
 	"testing"
+	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
@@ -80,6 +83,33 @@ func TestDisjointTransaction(t *testing.T) {
 	s.must(200, "POST", "/v1/transactions", body)
 	s.must(201, "PUT", "/v1/links", `{"source":"b","target":"c"}`)
 	require.Equal(t, "disjoint", s.must(422, "POST", "/v1/transactions", body).problem().Errors[0].Field)
+}
+
+func TestDisjointTransactionSeesALinkThatIsDeclaredWhileItWaits(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	for _, name := range []string{"a", "b", "all"} {
+		s.declare(name, `{"kind":"stream"}`)
+	}
+	s.must(201, "PUT", "/v1/links", `{"source":"a","target":"all"}`)
+	holder, err := s.pool.Begin(t.Context())
+	require.NoError(t, err)
+	defer func() { _ = holder.Rollback(t.Context()) }()
+	_, err = holder.Exec(t.Context(), `select leat.publish('a', '0'::text)`)
+	require.NoError(t, err)
+
+	var sending sync.WaitGroup
+	defer sending.Wait()
+	sending.Go(func() {
+		const body = `{"disjoint":true,"publish":[{"channel":"a","messages":[{"payload":1},{"payload":3}]},{"channel":"b","messages":[{"payload":2}]}]}`
+		assert.Equal(t, "disjoint", s.must(422, "POST", "/v1/transactions", body).problem().Errors[0].Field)
+	})
+	require.Eventually(t, func() (waits bool) {
+		const waitsSQL = `select exists (select from pg_locks l where not l.granted and pg_backend_pid() = any (pg_blocking_pids(l.pid)))`
+		return holder.QueryRow(t.Context(), waitsSQL).Scan(&waits) == nil && waits
+	}, time.Minute, 5*time.Millisecond)
+	s.must(201, "PUT", "/v1/links", `{"source":"b","target":"all"}`)
+	require.NoError(t, holder.Rollback(t.Context()))
 }
 
 func TestOutboxHeadersComeOnlyFromCalls(t *testing.T) {

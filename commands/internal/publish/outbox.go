@@ -50,16 +50,22 @@ with recursive reached (source, id) as (
 )
 select count(*) > count(distinct r.id) from reached r`
 
-// Arrange reports whether messages to different channels of a transaction may reach the same one, and then has the publishes written in
-// the order of the request. It asks the database, because the cache may not know of a new link yet. It also routes the messages.
-func (pub *Publisher) Arrange(ctx context.Context, publishes []*Staged) (meet bool, err error) {
+// Meet reports whether messages to different channels of a transaction may reach the same one. It asks the database, because the
+// cache may not know of a new link yet.
+func Meet(ctx context.Context, db stmt.Querier, publishes []*Staged) (meet bool, err error) {
 	channels := make([]domain.ChannelID, len(publishes))
 	for i, s := range publishes {
 		channels[i] = s.submission.channel.ID
 	}
 	slices.Sort(channels)
-	if err := stmt.QueryRow(ctx, pub.env.Pool, channelsMeetSQL, []any{slices.Compact(channels)}, &meet); err != nil {
-		return false, stmt.NotExecuted(err)
+	err = stmt.QueryRow(ctx, db, channelsMeetSQL, []any{slices.Compact(channels)}, &meet)
+	return meet, stmt.NotExecuted(err)
+}
+
+// Arrange routes the messages of a transaction. If they Meet, it reports that, and has them written in the order of the request.
+func (pub *Publisher) Arrange(ctx context.Context, publishes []*Staged) (meet bool, err error) {
+	if meet, err = Meet(ctx, pub.env.Pool, publishes); err != nil {
+		return false, err
 	}
 	for _, s := range publishes {
 		s.submission.keepsOrder = meet
