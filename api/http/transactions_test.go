@@ -130,6 +130,8 @@ func TestOutboxHeadersComeOnlyFromCalls(t *testing.T) {
 	}
 	s.publish("q", `{"payload":1,"headers":{"a":1,`+added+`}}`)
 	require.JSONEq(t, `{"a":1}`, string(s.poll("q", 1)[0].Headers), "a handler that copies headers has not used an outbox")
+	s.publish("q", `{"payload":1,"headers":{"a":1,"leat-outbox-client":"shop"}}`)
+	require.JSONEq(t, `{"a":1}`, string(s.poll("q", 1)[0].Headers), "nor does the name pass without the time")
 
 	for _, calls := range []string{call + "," + call, `{"client":"shop"}`, `{"client":"a\nb","at":"2026-01-02T03:04:05Z"}`} {
 		require.Equal(t, domain.InvalidField, transact(422, "{}", calls).problem().Code)

@@ -96,7 +96,9 @@ begin
     -- The same goes for the headers about a call to an outbox.
     if headers is not null and cause is null then
         for n in 1 .. size loop
-            if headers[n] ? 'leat-recall' or headers[n] ? 'leat-foreign-causes' or headers[n] ? 'leat-outbox-time' and (extras[n] ? 'calledAt') is not true then
+            if headers[n] ? 'leat-recall' or headers[n] ? 'leat-foreign-causes'
+                or (extras[n] ? 'calledAt') is not true and headers[n] ?| '{leat-outbox-time,leat-outbox-client}'
+            then
                 foreign_ := foreign_ or headers[n] ? 'leat-foreign-causes';
                 if (extras[n] ? 'corrects') is not true then
                     headers[n] := nullif(headers[n] - 'leat-recall'

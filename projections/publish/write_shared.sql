@@ -248,7 +248,7 @@ begin
         own_bytes := 0;
         is_common := true;
         for n in starts[g] .. starts[g + 1] - 1 loop
-            if headers[n] ?| '{leat-recall,leat-outbox-time}' or not entry.versioned and num_nonnulls(expected[n], unchanged[n]) > 0
+            if headers[n] ?| '{leat-recall,leat-outbox-time,leat-outbox-client}' or not entry.versioned and num_nonnulls(expected[n], unchanged[n]) > 0
                 or not leat_core.is_producer(entry.producers, actors[n])
             then
                 is_common := false;
