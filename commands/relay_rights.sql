@@ -3,20 +3,75 @@
 --
 -- It does so in a SECURITY DEFINER function of that role. Unlike after SET ROLE, no code in there can change the role back.
 
--- Returns the role as which a superuser's relay has to use a table, or null if it needs none. A superuser's own table needs one only
--- if another role has put a trigger on it.
-create function leat_core.outbox_role(source regclass) returns regrole
-language sql stable set search_path = '' as $$
-    select r.oid::regrole
-    from (
-        select 0::oid, c.relowner from pg_class c where c.oid = source
-        union all
-        select t.oid, p.proowner from pg_trigger t join pg_proc p on p.oid = t.tgfoid where t.tgrelid = source
-    ) o (place, owner)
-    join pg_roles r on r.oid = o.owner
-    where not r.rolsuper and current_setting('is_superuser')::boolean
-    order by o.place
-    limit 1
+-- Returns the role as which a superuser's relay has to use a table, or null if it needs none. A superuser's own table or view needs
+-- one only if it leads to the code of another role.
+create function leat_core.outbox_role(source regclass, deletes boolean, out role regrole)
+language plpgsql set search_path = '' as $$
+declare
+    relation record;
+begin
+    if not current_setting('is_superuser')::boolean then
+        return;
+    end if;
+    select c.relowner, c.relkind, r.rolsuper into relation from pg_class c join pg_roles r on r.oid = c.relowner where c.oid = source;
+    if not relation.rolsuper then
+        role := relation.relowner;
+        return;
+    elsif relation.relkind in ('r', 'p', 'v') then -- or the statement would wait for a new trigger that the search has not seen
+        execute format('lock table %s in %s mode', source, case when deletes then 'row exclusive' else 'access share' end);
+    end if;
+    role := leat_core.code_owner(source, deletes);
+    if not has_table_privilege(role, source, 'select') or deletes and not has_table_privilege(role, source, 'delete') then
+        raise exception '% leads to a trigger, view or function of the role %, which must not run as a superuser. Let the relay use that role: grant % on % to %',
+            source, role, case when deletes then 'select, update, delete' else 'select' end, source, role
+            using errcode = 'LE003', column = 'table';
+    end if;
+end
+$$;
+
+-- Returns a role, other than a superuser, whose code a statement on a relation can run, or null. It follows views, child tables and
+-- foreign keys, but cannot see what the body of a function uses. Triggers and rules count only if the statement deletes.
+create function leat_core.code_owner(source regclass, deletes boolean) returns regrole
+language plpgsql stable set search_path = '' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+begin
+    return (
+        with recursive reached (class, id) as (
+            select 'pg_class'::regclass::oid, source::oid
+            union
+            select n.class, n.id
+            from reached r
+            cross join lateral (
+                select d.classid, d.objid -- its parts, such as triggers and indexes, its child tables, and the foreign keys that pass a delete on
+                from pg_depend d
+                where d.refclassid = r.class and d.refobjid = r.id
+                  and (d.deptype in ('a', 'i') or d.classid = 'pg_class'::regclass
+                      or deletes and d.classid = 'pg_constraint'::regclass and (select k.confdeltype in ('c', 'n', 'd') from pg_constraint k where k.oid = d.objid))
+                union all
+                select d.refclassid, d.refobjid -- what it uses, apart from its parent and the target of a foreign key
+                from pg_depend d
+                where d.classid = r.class and d.objid = r.id and d.refclassid not in ('pg_namespace'::regclass, 'pg_extension'::regclass)
+                  and not exists (select from pg_inherits i where d.classid = 'pg_class'::regclass and i.inhrelid = d.objid and i.inhparent = d.refobjid)
+                  and (d.classid, d.refclassid, d.deptype) <> ('pg_constraint'::regclass, 'pg_class'::regclass, 'n')
+            ) n (class, id)
+            where case n.class
+                when 'pg_trigger'::regclass then deletes and (select t.tgtype & 24 <> 0 from pg_trigger t where t.oid = n.id) -- on delete or update
+                when 'pg_rewrite'::regclass then (select deletes or w.ev_type = '1' from pg_rewrite w where w.oid = n.id) -- 1 is the query of a view
+                else n.class not in ('pg_attrdef'::regclass, 'pg_policy'::regclass) -- neither applies to a superuser's select or delete
+            end
+        )
+        select o.owner
+        from reached r
+        cross join lateral (
+            select p.proowner from pg_proc p where r.class = 'pg_proc'::regclass and p.oid = r.id
+            union all
+            select c.relowner from pg_rewrite w join pg_class c on c.oid = w.ev_class where r.class = 'pg_rewrite'::regclass and w.oid = r.id
+            union all
+            select c.relowner from pg_trigger t join pg_class c on c.oid = t.tgrelid where r.class = 'pg_trigger'::regclass and t.oid = r.id and not t.tgisinternal
+        ) o (owner)
+        where not (select a.rolsuper from pg_roles a where a.oid = o.owner)
+        order by has_table_privilege(o.owner, source, 'select') desc, o.owner
+        limit 1);
+end
 $$;
 
 -- Returns the name of a function that runs a statement as a role, and creates it if necessary. The role cannot alter it, because it
@@ -72,14 +127,14 @@ begin
 end
 $$;
 
--- Runs a statement on an application's table. columns is the definition list of its result, or null if it has none.
+-- Runs a statement on an application's table. columns is the definition list of its result, or null if it deletes.
 --
 -- The application's code must leave nothing behind that would run later, with the broker's rights: no deferred trigger, held
 -- cursor, prepared statement or search path.
 create function leat_core.query_outbox(source text, columns text, statement text) returns setof record
 language plpgsql set search_path = '' as $$
 declare
-    role     regrole := leat_core.outbox_role(source::regclass);
+    role     regrole := leat_core.outbox_role(source::regclass, columns is null);
     call     text;
     levels   bigint;
     has_rows boolean := columns is not null;

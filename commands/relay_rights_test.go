@@ -74,3 +74,52 @@ func TestRelayRunsNoCodeOfTheApplicationAsSuperuser(t *testing.T) {
 	_, err = conn.Exec(ctx, stepSQL)
 	require.ErrorContains(t, err, "WITH HOLD")
 }
+
+// In each case, the superuser owns the relay's source, which leads to the application's table or code in another way.
+func TestSuperusersSourceThatLeadsToTheApplication(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.New(t) // the test changes the sessions
+	b := broker{Broker: commands.New(commands.Config{Pool: pool, Logger: slog.New(slog.DiscardHandler)}), t: t, pool: pool}
+	role := "shop_" + strings.ToLower(rand.Text())
+	exec(t, pool, "create role "+role)
+	defer exec(t, pool, fmt.Sprintf("drop owned by %s cascade; drop role %[1]s", role))
+	b.declare("q", spec.Standard, commands.PolicyPatch{})
+	run := func(name, statements string) {
+		exec(t, pool, "set local search_path = public;"+strings.NewReplacer("$role", role, "$source", name, "$table", name+"_rows").Replace(statements))
+	}
+	run("", `grant all on schema public to $role; set local role $role;
+		create table runs (who name default current_user);
+		create function note() returns boolean language sql as 'insert into public.runs default values returning true';
+		create function audit() returns trigger language plpgsql as 'begin perform public.note(); return null; end'`)
+	const (
+		table = `create table $table ("offset" bigint primary key, uuid text, payload json, metadata json, transaction_id xid8);
+			insert into $table values (1, 'u', '1', '{}', '3'); alter table $table owner to $role;`
+		trigger = `create trigger audit after delete on $table for each row execute function audit();`
+		view    = `create view $source as table $table;`
+	)
+	for name, statements := range map[string]string{
+		"over_table": trigger + view,
+		"over_view":  `create view shown as select * from $table where note(); alter view shown owner to $role; create view $source as table shown;`,
+		"parent":     trigger + `create table $source (like $table); alter table $table inherit $source;`,
+		"partitions": trigger + `create table $source (like $table) partition by hash ("offset");
+			alter table $source attach partition $table for values with (modulus 1, remainder 0);`,
+		"cascade": trigger + `create table $source as table $table; alter table $source add unique ("offset");
+			alter table $table add foreign key ("offset") references $source ("offset") on delete cascade;`,
+		"condition": `create table $source as table $table;
+			create function idle() returns trigger language plpgsql as 'begin return null; end';
+			create trigger audit after delete on $source for each row when (note()) execute function idle();`,
+	} {
+		run(name, "truncate runs;"+table+statements+"grant all on $source to $role")
+		b.relay(commands.RelaySpec{Name: name, Schema: "public", Table: name, Channel: "q", Remove: true})
+		require.Equal(t, 1, b.step(name), name)
+		require.Equal(t, []string{role}, texts(t, pool, `select distinct who::text from public.runs`), name)
+	}
+
+	// A relay that runs none of the application's code needs no grant.
+	run("plain", table+view+`create trigger audit after insert on $table execute function audit()`)
+	b.relay(commands.RelaySpec{Name: "plain", Schema: "public", Table: "plain", Channel: "q", Remove: true})
+	require.Equal(t, 1, b.step("plain"))
+	run("plain", `insert into $table values (2, 'v', '2', '{}', '3'); drop trigger audit on $table;`+trigger)
+	_, err := pool.Exec(ctx, `select leat_core.relay_step('plain', 10)`)
+	require.ErrorContains(t, err, "grant select, update, delete on public.plain to "+role)
+}
