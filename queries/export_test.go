@@ -61,6 +61,7 @@ var (
 	MessagesSQL        = Statements["queries.Messages"]
 	PlansSQL           = Statements["queries.plannerSettings"]
 	PointsSQL          = Statements["queries.Points"]
+	QueueHasKeySQL     = Statements["queries.queueHasKey"]
 	WindowSQL          = Statements["queries.windowEnd"]
 )
 

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"hash/crc32"
 	"slices"
@@ -25,6 +24,8 @@ const (
 	maxScannedBytes    = 64 << 20
 )
 
+const maxRoutingKeyBytes = 255
+
 // PointKeysPage is the result of PointKeys.
 type PointKeysPage struct {
 	domain.KeyRebuild
@@ -40,6 +41,9 @@ func (q *Queries) PointKeys(ctx context.Context, stream, point string, r domain.
 	}
 	if err := request.CheckText("key", r.Key); err != nil {
 		return PointKeysPage{}, err
+	}
+	if len(r.Key) > maxRoutingKeyBytes {
+		return PointKeysPage{}, domain.NewError(domain.KeyTooLong, "A routing key has at most %d bytes, and this one has %d.", maxRoutingKeyBytes, len(r.Key))
 	}
 	reader := pointKeysReader{q: q, stream: stream, point: point, request: r}
 	err := reader.read(ctx)
@@ -165,20 +169,47 @@ func (r *pointKeysReader) resume() error {
 	return nil
 }
 
+// queueHasKeySQL runs twice for each key, so it is small and has a generic plan: keyMessagesSQL takes longer to plan than the rest
+// of a key's rebuild takes to run. The range of channel IDs keeps the plan on the index runs_leased, as in leat_core.leased_copies.
+const queueHasKeySQL = `-- queries.queueHasKey
+select exists (
+    select from generate_series(0, 1) d (delayed)
+    cross join lateral (
+        select from leat.queue_runs r
+        where r.channel_id = q.id and r.state <= ` + stmt.Delayed + ` and (r.state = ` + stmt.Delayed + ` and not r.fifo)::integer = d.delayed
+          and r.routing_key = $2
+        union all
+        select from leat.queue_runs r
+        where r.channel_id = q.id and r.state <= ` + stmt.Delayed + ` and (r.state = ` + stmt.Delayed + ` and not r.fifo)::integer = d.delayed
+          and r.routing_key is null and $2 = any (r.keys)
+        limit 1
+    ) waiting
+    union all
+    select from (
+        select r.routing_key, r.keys from leat.queue_runs r
+        where r.channel_id between q.id and q.id and r.state = ` + stmt.InFlight + ` and r.first_id > 0
+        order by r.channel_id, r.delivery
+        offset 0
+    ) leased
+    where leased.routing_key = $2 or $2 = any (leased.keys)
+    union all
+    select from leat.queue_runs r where r.channel_id = q.id and r.state = ` + stmt.Dead + ` and r.routing_key = $2)
+from leat.channels q
+where q.name = $1 and q.deleted_at is null`
+
 // checkParkingQueue refuses the key if the queue has a message of it. Even a skipped dead letter counts, because it can be recovered.
 func (r *pointKeysReader) checkParkingQueue(ctx context.Context) error {
 	if r.state.ParkIn == "" {
 		return nil
 	}
 	r.page.ParkedFrom = &r.state.Next
-	parked, _, err := r.q.Messages(ctx, r.state.ParkIn, MessagesFilter{RoutingKey: &r.request.Key, Limit: 1})
-	if e, ok := errors.AsType[*domain.Error](err); ok && e.Code == domain.ChannelNotFound {
-		return nil
-	}
-	if len(parked) > 0 {
-		r.page.Refusal = domain.KeyParked
-	}
-	return err
+	return r.q.readViews(ctx, func(tx pgx.Tx) error {
+		found, err := stmt.WithGenericPlan(ctx, tx, pgx.RowTo[bool], queueHasKeySQL, r.state.ParkIn, r.request.Key)
+		if slices.Contains(found, true) { // a deleted queue has no row
+			r.page.Refusal = domain.KeyParked
+		}
+		return err
+	})
 }
 
 const keyGivenUpSQL = `-- queries.keyGivenUp

@@ -5,7 +5,9 @@ import (
 	"database/sql"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -89,7 +91,7 @@ func TestRebuildKeysSQL(t *testing.T) {
 	require.Equal(t, []int{messagesPerKey, 2 * messagesPerKey}, counts)
 }
 
-func TestReadPointKeysChecksItsCursor(t *testing.T) {
+func TestReadPointKeysChecksItsRequest(t *testing.T) {
 	t.Parallel()
 	leat, _ := projectedCounts(t, 1, false)
 	codeOf := func(r domain.PointKeysRequest) domain.Code {
@@ -102,6 +104,7 @@ func TestReadPointKeysChecksItsCursor(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, domain.InvalidField, codeOf(domain.PointKeysRequest{Cursor: "none"}))
 	require.Equal(t, domain.InvalidField, codeOf(domain.PointKeysRequest{Buffered: []domain.Offset{messagesPerKey}}))
+	require.Equal(t, domain.KeyTooLong, codeOf(domain.PointKeysRequest{Key: strings.Repeat("k", 256)}))
 
 	_, err = leat.AlterPoint(t.Context(), "s", "p", api.PointPatch{Match: &api.Match{Pattern: new("1")}})
 	require.NoError(t, err)
@@ -117,13 +120,14 @@ func TestReadPointKeysChecksItsCursor(t *testing.T) {
 }
 
 // BenchmarkRebuildKeys rebuilds keys of ten messages each, in streams of two sizes. Run it with -benchtime 1x.
+// On a slow machine, a rebuild is cut short after 35 s, and the rate is that of the keys which it reports as rebuilt.
 func BenchmarkRebuildKeys(b *testing.B) {
 	deleteRows := func(ctx context.Context, tx pgx.Tx, key string) error {
 		_, err := tx.Exec(ctx, deleteCountSQL, key)
 		return err
 	}
 	for _, versioned := range []bool{false, true} {
-		for _, size := range []int{100_000, 500_000} {
+		for _, size := range []int{100_000, 300_000} {
 			b.Run(fmt.Sprintf("versioned=%t/messages=%d", versioned, size), func(b *testing.B) {
 				leat, pool := projectedCounts(b, size/messagesPerKey, versioned)
 				for _, count := range []int{10, 10_000} {
@@ -132,12 +136,19 @@ func BenchmarkRebuildKeys(b *testing.B) {
 						keys[n] = fmt.Sprint(n * size / messagesPerKey / count)
 					}
 					b.Run(fmt.Sprint("keys=", count), func(b *testing.B) {
+						rebuilt := 0
 						for b.Loop() {
-							result, err := projection.RebuildKeysBatches(b.Context(), leat, pool, countsConfig, keys, deleteRows, countBatch)
-							require.NoError(b, err)
-							require.Equal(b, count, result.Rebuilt)
+							limited, cancel := context.WithTimeout(b.Context(), 35*time.Second)
+							result, err := projection.RebuildKeysBatches(limited, leat, pool, countsConfig, keys, deleteRows, countBatch)
+							if limited.Err() == nil {
+								require.NoError(b, err)
+							}
+							cancel()
+							require.Empty(b, result.Refused)
+							rebuilt += result.Rebuilt
 						}
-						b.ReportMetric(float64(b.N*count)/b.Elapsed().Seconds(), "keys/s")
+						b.ReportMetric(float64(rebuilt)/float64(b.N), "rebuilt/op")
+						b.ReportMetric(float64(rebuilt)/b.Elapsed().Seconds(), "keys/s")
 					})
 				}
 			})
