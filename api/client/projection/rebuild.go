@@ -114,6 +114,7 @@ type rebuilder struct {
 	handle     handler
 	maxBatch   int
 	log        *slog.Logger
+	checkedLog domain.LogID // the offsets are known to belong to this one
 }
 
 // refusedError rolls back the transaction of a key that the broker has refused.
@@ -200,8 +201,11 @@ func (r *rebuilder) replaceRows(ctx context.Context, tx *apptx.Tx, key string, p
 	if err != nil {
 		return err
 	}
-	if err := r.offsets.bindToLog(ctx, tx, page.Log); err != nil {
-		return err
+	if page.Log != r.checkedLog {
+		if err := r.offsets.bindToLog(ctx, tx, page.Log); err != nil {
+			return err
+		}
+		r.checkedLog = page.Log
 	}
 	if err := r.deleteRows(ctx, tx, key); err != nil {
 		return err

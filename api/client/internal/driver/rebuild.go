@@ -44,7 +44,7 @@ func (j *job) rebuildKeys(ctx context.Context) error {
 		}
 		return err
 	}
-	config := projection.Config{Stream: j.Channel, Point: j.Point, MaxBatch: j.Batch}
+	config := projection.Config{Stream: j.Channel, Point: j.Point, MaxBatch: j.Batch, HoldKeysIn: j.Hold, Inbox: j.Inbox}
 	var result projection.RebuildResult
 	if j.Batches {
 		result, err = projection.RebuildKeysBatches(ctx, j.leat, pool, config, j.Keys, deleteRows, applyAll)

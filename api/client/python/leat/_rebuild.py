@@ -129,6 +129,8 @@ class Rebuilder:
         self.reader = KeyReader(client, stream, point, list(dict.fromkeys(map(key_of, keys))))
         self.database = Database(connect, asyncio.get_running_loop().create_future())
         self.offsets = Offsets(self.database, options.get("table", "leat_offsets"), stream, point)
+        self.checked_log = ""
+        """the offsets are known to belong to this log"""
 
     async def run(self) -> RebuildResult:
         try:
@@ -184,7 +186,9 @@ class Rebuilder:
         """The transaction of a key."""
         run = self.database.run
         page = checked(await self.reader.read_last(await self.lock(partition)), partition)
-        await run(self.offsets.bind, self.client._log)
+        if (log_id := self.client._log) != self.checked_log:
+            await run(self.offsets.bind, log_id)
+            self.checked_log = log_id
         await run(self.database.tx.call, self.delete_rows, key)
         below = page["below"]
         await run(self.apply, self.reader.histories[key], below)

@@ -38,5 +38,6 @@ async def run(sync: bool, job: dict[str, Any], client: Any, say: Callable[..., N
     rebuild, handle = (client.rebuild_keys_batches, apply_all) if job.get("batches") else (client.rebuild_keys, apply)
     connect = partial((psycopg.Connection if sync else psycopg.AsyncConnection).connect, job["database"])
     options = {"keys": job["keys"], "delete_rows": fitting(delete_rows), "max_batch": job.get("batch", 100)}
+    options |= {"hold_keys_in": job["hold"], "inbox": leat.Inbox(job["inbox"])} if "hold" in job else {}
     result = await settled(rebuild(job["channel"], job["point"], fitting(handle), connect=connect, **options))
     say("rebuilt", result=[result.rebuilt, result.refused])

@@ -6,7 +6,7 @@ The job "rebuild" has the projector's handler with its bug fixed: it ignores the
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -17,6 +17,7 @@ import pytest
 from conftest import Broker
 from libraries import PLAIN
 from test_contract import CLIENTS, Driver, Stage, eventually, together
+from test_poison_messages import all_repaired, declare_holding
 from test_projections import ReadModel
 
 import leat
@@ -38,12 +39,13 @@ class Model(ReadModel):
         if versioned:
             s.call("PATCH", "channels/{name}", {"policy": {"versioned": True}})
 
-    def publish(self, keys: str, do: str = "", payload: object = 0, **headers: object) -> list[int]:
-        """Publishes a message for each letter."""
+    def publish(self, keys: Sequence[str], do: str = "", payload: object = 0, **headers: object) -> list[int]:
+        """Publishes a message for each key. A string is a key for each letter."""
         messages = [{"payload": payload, "routingKey": key, "headers": {"do": do, **headers}} for key in keys]
         stored = self.stage.call("POST", "channels/{name}/messages", {"messages": messages})["messages"]
         ids = [message["messageId"] for message in stored]
-        self.sql(f"insert into {{0}}.owners select * from unnest(array{ids}, array{list(keys)})")
+        with psycopg.connect(self.url) as db:
+            db.execute("insert into owners select * from unnest(%s::bigint[], %s::text[])", [ids, list(keys)])
         return ids
 
     def project(self) -> None:
@@ -58,10 +60,10 @@ class Model(ReadModel):
     def corrupt(self) -> None:
         self.sql("insert into {0}.applied select id from {0}.applied")
 
-    def start(self, keys: str, **options: object) -> Driver:
+    def start(self, keys: Sequence[str], **options: object) -> Driver:
         return self.stage.start("rebuild", database=self.url, keys=list(keys), **options)
 
-    def rebuild(self, keys: str, **options: object) -> Any:
+    def rebuild(self, keys: Sequence[str], **options: object) -> Any:
         return result_of(self.start(keys, **options))
 
     def start_gated(self, keys: str) -> Driver:
@@ -161,6 +163,67 @@ def a_repair_during_the_transaction_is_not_lost(s: Stage) -> None:
     assert result_of(rebuild) == [1, {}] and model.rows() == ids
 
 
+def a_held_key_is_rebuilt_once_its_projector_has_repaired_it(s: Stage) -> None:
+    model = Model(s)
+    holding = {"hold": declare_holding(s), "inbox": "repairs"}
+    a1, b1 = model.publish("ab")
+    held = model.publish("a", "throw") + model.publish("a")  # they stay above the stored offset
+    unfixed = model.run(**holding)
+    model.applied()
+    model.corrupt()
+    assert model.rebuild("ab", **holding) == [1, {"a": "parked"}] and model.rows() == [a1, a1, b1]
+    unfixed.stop()
+
+    model.run(fixed=True, **holding)
+    eventually(lambda: all_repaired(s))
+    assert model.rebuild("a", **holding) == [1, {}] and model.rows() == [a1, b1, *held]
+    later = model.publish("a")
+    assert sorted(model.applied()) == [a1, b1, *held, *later]
+
+
+def a_parked_message_counts_in_every_state(s: Stage) -> None:
+    model = Model(s, parks=True)
+    model.publish("abcd", "throw")
+    model.project()
+    _, delayed, dead = (d["receipt"] for d in s.call("POST", "queues/{name}.parked/poll", {"max": 3})["deliveries"])
+    s.call("POST", "queues/{name}.parked/nack", {"receipts": [delayed], "delay": "1h"})
+    s.call("POST", "queues/{name}.parked/nack", {"receipts": [dead], "action": "deadLetter"})
+    assert model.rebuild("abcde") == [1, dict.fromkeys("abcd", "parked")]
+
+
+def a_conflict_in_the_handler_repeats_the_transaction(s: Stage) -> None:
+    model = Model(s)
+    ids = model.publish("aa")
+    model.project()
+    model.corrupt()
+    model.sql("""alter role {0} set default_transaction_isolation = serializable;
+        create sequence {0}.inserts; grant usage on {0}.inserts to {0};
+        create function {0}.conflict() returns trigger language plpgsql as $$ begin
+            case nextval('{0}.inserts')
+                when 2 then raise deadlock_detected;
+                when 4 then raise serialization_failure;
+                else return new;
+            end case;
+        end $$;
+        create trigger conflict before insert on {0}.applied for each row execute function {0}.conflict()""")
+    rebuild = model.start("a")
+    assert result_of(rebuild) == [1, {}] and model.rows() == ids and rebuild.said("delete", "key") == ["a"] * 3
+
+
+def any_routing_key_can_be_rebuilt(s: Stage, versioned: bool = False) -> None:
+    keys = ["", "__proto__", ' a/b?%"\\\n', "*.#", "\u2028\U0001f600", "ü" * 127]
+    model = Model(s, versioned, partitions=4)
+    ids = model.publish(keys)
+    model.project()
+    model.corrupt()
+    assert model.rebuild(keys * 2) == [len(keys), {}] and model.rows() == ids
+    assert model.rebuild([]) == [0, {}]
+
+
+def any_versioned_key_can_be_rebuilt(s: Stage) -> None:
+    any_routing_key_can_be_rebuilt(s, versioned=True)
+
+
 def a_restored_read_model_gets_nothing_that_will_come_again(s: Stage) -> None:
     model = Model(s)
     ids = model.publish("a")
@@ -227,6 +290,11 @@ SCENARIOS = [
     filtered_and_erased_messages_are_left_out,
     a_parked_key_is_refused_until_it_is_repaired,
     a_repair_during_the_transaction_is_not_lost,
+    a_held_key_is_rebuilt_once_its_projector_has_repaired_it,
+    a_parked_message_counts_in_every_state,
+    a_conflict_in_the_handler_repeats_the_transaction,
+    any_routing_key_can_be_rebuilt,
+    any_versioned_key_can_be_rebuilt,
     a_restored_read_model_gets_nothing_that_will_come_again,
     a_trimmed_key_is_refused,
     a_trimmed_versioned_key_is_refused,

@@ -60,6 +60,8 @@ export class Rebuilder<T> {
   private readonly reader: KeyReader<T>
   private readonly decode?: Decode
   private readonly maxBatch: number
+  /** The offsets are known to belong to this log. */
+  private checkedLog = ''
 
   constructor(
     private readonly client: Transport,
@@ -151,7 +153,10 @@ export class Rebuilder<T> {
   /** The transaction of a key. */
   private async replaceRows(tx: Transaction, key: string, partition: number, log: string): Promise<void> {
     let page = checked(await this.reader.readLast(await this.lock(tx, partition)), partition)
-    await this.offsets.bind(tx.sql, log)
+    if (log !== this.checkedLog) {
+      await this.offsets.bind(tx.sql, log)
+      this.checkedLog = log
+    }
     const shared = (await tx.share()) as never
     await this.options.deleteRows(shared, key)
     const { below } = page

@@ -13,6 +13,7 @@ interface Job {
   gate?: string
   batch?: number
   batches?: boolean
+  hold?: string
 }
 
 export async function run(job: Job, client: Client, say: (event: string, more: object) => void): Promise<void> {
@@ -37,7 +38,7 @@ export async function run(job: Job, client: Client, say: (event: string, more: o
       await apply(tx, message)
     }
   }
-  const options = { pool, keys: job.keys, deleteRows, maxBatch: job.batch }
+  const options = { pool, keys: job.keys, deleteRows, maxBatch: job.batch, holdKeysIn: job.hold }
   const { rebuilt, refused } = await (job.batches
     ? client.rebuildKeysBatches(job.channel, job.point, applyAll, options)
     : client.rebuildKeys(job.channel, job.point, apply, options))
