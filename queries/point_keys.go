@@ -221,7 +221,7 @@ select exists (
     where p.channel_id = $1 and p.name = $2 and m.routing_key = $5)`
 
 // checkParkedSince reports whether the point has parked a message of the key since an earlier response. The consumer of the parking
-// queue takes no lock on the stored offsets, so it may have applied that message while the key was rebuilt.
+// queue need not lock the key's partition, so it may have applied that message while the key was rebuilt.
 func (r *pointKeysReader) checkParkedSince(ctx context.Context) error {
 	from := max(*r.request.ParkedFrom, 0)
 	if from >= r.state.Next {
