@@ -36,7 +36,9 @@ func TestUpgradeKeepsAnOutbox(t *testing.T) {
 			clitest.InDatabase(t, server.URL(), `create database `+name+`_shop owner migrator template template0`)
 			as := func(role string) string { return server.URL() + "&dbname=" + name + "_shop&role=" + role }
 			clitest.InDatabase(t, as("migrator"), outputOf(t, old, "outbox", "sql")+firstOutboxGrants)
-			publish := func(call string) { clitest.InDatabase(t, as("shop"), `set leat.client = 'checkout'; select leat.`+call) }
+			publish := func(call string) {
+				clitest.InDatabase(t, as("shop"), `set leat.client = 'checkout'; select leat.`+call)
+			}
 			forward := func(program string) {
 				t.Helper()
 				p := clitest.Start(t, program, clitest.Environ(), "outbox", "run", "shop", "--from", as("forwarder"), "--url", broker.URL)
