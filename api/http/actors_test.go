@@ -21,6 +21,8 @@ var withoutActor = map[string]string{
 	"POST /v1/streams/{name}/points/{point}/reset/plan": "rolls back what it tries",
 	"POST /v1/streams/{name}/points/{point}/keys":       "only reads",
 
+	"PUT /v1/outboxes/{name}/report": "a heartbeat that comes every few seconds, and changes no message or setting",
+
 	"POST /v1/find":         "only reads",
 	"POST /v1/reconcile":    "only reads",
 	"POST /v1/config/plan":  "only reads",

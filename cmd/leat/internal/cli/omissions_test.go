@@ -95,7 +95,8 @@ var (
 		purgeDeadLetters recoverDeadLetters correctDeadLetter extend nack poll purge release retryNow listRelays getRelay skipRelay republish
 		getRepublish resumeRepublish listSchedules getSchedule runSchedule getSession beginSession singleSignOn getStatus listPoints getPoint
 		alignPoint commitPoint failPoint resetPoint planPointReset skipPoint subscribe makeTicket listTokens getTopology transact createUser
-		readPointKeys returnDeadLetters restoreMessages getUser createToken planChannelDeletion rebuildProjections verifyProjections advanceNightlyErasures`)
+		readPointKeys returnDeadLetters restoreMessages getUser createToken planChannelDeletion rebuildProjections verifyProjections advanceNightlyErasures
+		getOutbox`)
 	listsWithoutHistory = []string{
 		"publish", "poll", "link list", "point list", "relay list", "mirror list", "schedule list", "config plan", "config apply",
 		"dead-letters count", "token list", "context list", "projection list", "log partitions",
