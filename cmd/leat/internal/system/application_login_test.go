@@ -10,12 +10,14 @@ import (
 	"leat/cmd/leat/internal/clitest"
 )
 
-// ownedByApplicationsSQL lists the objects of the login for applications in a database, apart from the schema public.
+// ownedByApplicationsSQL lists the objects of the login for applications in a database, apart from the schema public, and from the
+// function through which a relay runs as that login.
 const ownedByApplicationsSQL = `
 select string_agg(coalesce(i.name, i.identity), ' ' order by coalesce(i.name, i.identity))
 from pg_shdepend d
 cross join pg_identify_object(d.classid, d.objid, 0) i
 where d.refobjid = 'leat_application'::regrole and d.deptype = 'o' and i.identity <> 'public' and d.classid <> 'pg_default_acl'::regclass
+  and not starts_with(i.identity, 'leat_core.run_as_role' || d.refobjid || '(')
   and d.dbid = (select oid from pg_database where datname = current_database())`
 
 // asIn114SQL gives the login the rights that 1.14.0 has given it.
