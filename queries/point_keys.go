@@ -105,7 +105,8 @@ func (r *pointKeysReader) read(ctx context.Context) (err error) {
 	isLocked := len(r.request.Offsets) > 0
 	if isLocked {
 		extent, err = align.ExtentOfKey(ctx, r.q.pool, r.stream, r.point, r.request.Key, r.request.Offsets)
-		if r.page.Mismatch = extent.Mismatch; err != nil || extent.Mismatch != "" {
+		r.page.Mismatch = extent.Mismatch
+		if err != nil || extent.Mismatch != "" {
 			return err
 		}
 	}
@@ -153,7 +154,8 @@ func (r *pointKeysReader) loadState(ctx context.Context) error {
 func (r *pointKeysReader) resume() error {
 	match, err := json.Marshal(r.state.Match)
 	now := pointKeysCursor{version: 1, epoch: r.state.Epoch, filter: crc32.ChecksumIEEE(match), erasures: r.state.Erasures}
-	if r.cursor = now; err != nil || r.request.Cursor == "" {
+	r.cursor = now
+	if err != nil || r.request.Cursor == "" {
 		return err
 	}
 	c := &r.cursor

@@ -90,7 +90,8 @@ func (s *Subscription) beginTry(ctx context.Context, reason string) error {
 	if isStopped && (!accepts || len(s.partitions) == 0 || !s.membership.hasFreshLeases()) {
 		return nil
 	}
-	if s.examinedStop = reason; !isStopped {
+	s.examinedStop = reason
+	if !isStopped {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)

@@ -105,7 +105,8 @@ func (b *broker) awaitRollback(ctx context.Context, config Config) {
 			lastSeen = time.Now()
 			continue
 		}
-		if config.revertedConfiguration = later; later == 0 {
+		config.revertedConfiguration = later
+		if later == 0 {
 			return
 		}
 		if err := b.applyConfigFile(ctx, config); err != nil && ctx.Err() == nil {

@@ -46,7 +46,8 @@ func ReadAll(r io.Reader) ([]byte, error) {
 func ReadLine(r *bufio.Reader) (line []byte, err error) {
 	for len(line) <= maxInput {
 		part, err := r.ReadSlice('\n')
-		if line = append(line, part...); !errors.Is(err, bufio.ErrBufferFull) {
+		line = append(line, part...)
+		if !errors.Is(err, bufio.ErrBufferFull) {
 			return line, err
 		}
 	}

@@ -246,7 +246,8 @@ func (r *reconciler) appendMatchingCopies(ctx context.Context, messages []arriva
 				headers = record.MergeObjects(headers, c.headers)
 			}
 			selected := r.messageFilter(c.key, headers)
-			if c.filterUndecidable = !selected && isErased(origin); selected || c.filterUndecidable {
+			c.filterUndecidable = !selected && isErased(origin)
+			if selected || c.filterUndecidable {
 				messages = append(messages, c.arrival)
 			}
 		}

@@ -139,7 +139,8 @@ func (b *backlog) choose() (channels []string, limit int) {
 			retry = channel
 		}
 	}
-	if b.wasRetry = retry != "" && (len(channels) == 0 || !b.wasRetry); b.wasRetry {
+	b.wasRetry = retry != "" && (len(channels) == 0 || !b.wasRetry)
+	if b.wasRetry {
 		return []string{retry}, 1
 	}
 	return channels, cmp.Or(b.limit, batchRows)
@@ -178,7 +179,8 @@ func (b *backlog) passed(parts []part) {
 // narrow has the next batches find the row that has caused a refusal. They keep the order, because no channel is held back yet.
 // suspect is the first row that may be the cause, or 0 if the broker has named none. It reports whether the batch had only that row.
 func (b *backlog) narrow(parts []part, suspect int64) (found bool) {
-	switch found = countRows(parts) == 1; {
+	found = countRows(parts) == 1
+	switch {
 	case found && b.wasRetry:
 	case found:
 		b.limit, b.suspect = 0, 0

@@ -137,7 +137,8 @@ func (b *backlog) readRange(ctx context.Context, tx pgx.Tx, starts map[string]in
 		default:
 			delete(b.channels, channel)
 		}
-		if starts[channel] = next; next == 0 {
+		starts[channel] = next
+		if next == 0 {
 			delete(starts, channel)
 		}
 		return nil
