@@ -60,6 +60,9 @@ func (b *broker) prepareArchive(ctx context.Context, config Config) error {
 	if err != nil {
 		return err
 	}
+	if lookups, ok := b.store.Archive.(*archive.Reader); ok {
+		follower.ShareManifest(lookups)
+	}
 	b.store.ArchiveChecker = follower
 	b.archiver = &archiver{
 		location: config.Archive, follower: follower, store: b.store, queries: reader, logger: b.logger, pollInterval: min(archiverPollInterval, config.ArchiveInterval),

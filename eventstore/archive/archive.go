@@ -25,13 +25,15 @@ type Manifest struct {
 	HoldsRetention bool `json:"holdsRetention,omitempty"` // set by Run: the broker keeps the events that the archive lacks
 }
 
-// File is a range of the log in a file. It has the fields of the manifest's entry, without the internal methods.
+// File is a range of the log in a file. It has the fields of the manifest's entry, without the internal methods. Transactions
+// and Index are empty if the entry has moved to a part of the manifest.
 type File layout.File
 
 func manifestOf(m *layout.Manifest) Manifest {
-	files := make([]File, len(m.Files))
+	whole, _ := m.Whole(nil) // reads nothing
+	files := make([]File, len(whole))
 	for i := range files {
-		files[i] = File(m.Files[i])
+		files[i] = File(whole[i])
 	}
 	return Manifest{Format: m.Format, Files: files, Erased: m.Erased, Erasing: m.Erasing, ID: m.ID}
 }
@@ -77,9 +79,9 @@ func writeLocked(ctx context.Context, m *layout.Manifest, from Source, dir stora
 		return 0, err
 	}
 	added, err = extend()
-	if before := m.Digest(); layout.IsDamage(err) { // an erasure has met a damaged file
+	if before := m.Fingerprint(); layout.IsDamage(err) { // an erasure has met a damaged file
 		_, failure := writer.Repair(ctx, m, from, dir, layout.Blamed(err))
-		if failure == nil && m.Digest() == before {
+		if failure == nil && m.Fingerprint() == before {
 			return added, errors.Join(err, writer.CatchUp(ctx, m, from, dir, progress))
 		}
 		more := 0
@@ -117,11 +119,11 @@ func archiveLogWhile(ctx context.Context, m *layout.Manifest, from Source, dir s
 	if added, err = writer.Extend(ctx, m, from, dir, format, goal, progress); err != nil {
 		return added, err
 	}
-	before := m.Digest()
+	before := m.Fingerprint()
 	if err := writer.AddTrees(ctx, m, from, dir); err != nil {
 		return added, err
 	}
-	if err := erase.Apply(ctx, m, from, dir, since); err != nil || m.Digest() == before && m.Erased <= m.Last() {
+	if err := erase.Apply(ctx, m, from, dir, since); err != nil || m.Fingerprint() == before && m.Erased <= m.Last() {
 		return added, err
 	}
 	// Verification needs the events of the applied erasures, and the log.archived events of the rewritten files, so

@@ -13,6 +13,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/erase"
 	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/writer"
 	"leat/eventstore/domain"
@@ -27,6 +28,7 @@ type Follower struct {
 	interval         time.Duration
 	previousLocation string // the previous location, which the database keeps until a run finds the archive in dir
 
+	reader           *lookup.Reader  // has the manifest for the checks and for the broker's lookups
 	manifest         layout.Manifest // the manifest after the last run
 	lastRunSucceeded bool            // the last run succeeded
 	guard            ownerGuard
@@ -67,10 +69,17 @@ func Follow(ctx context.Context, pool *pgxpool.Pool, source ErasingSource, locat
 	}
 	f := &Follower{pool: pool, source: source, dir: dir, interval: interval, guard: ownerGuard{source: source, identity: new(Database)}}
 	f.checker.guard.source = source
+	f.ShareManifest(&Reader{lookup.NewReader(dir, false), dir})
 	if err := pool.QueryRow(ctx, registerLocationSQL, location, interval, false).Scan(&f.previousLocation); err != nil {
 		return nil, fmt.Errorf("begin to archive to %s: %w", location, eventstore.FromPg(err))
 	}
 	return f, nil
+}
+
+// ShareManifest lets the Follower and a reader of the same archive keep one copy of the manifest. Call it before the first Run.
+func (f *Follower) ShareManifest(r *Reader) {
+	f.reader = r.reader
+	f.reader.KeepSpare()
 }
 
 const stopArchivingSQL = `-- archive.stopArchiving
@@ -102,9 +111,9 @@ func (f *Follower) Run(ctx context.Context) error {
 		_, err = f.runDueChecks(ctx, false)
 		return err
 	}
-	f.manifest = layout.Manifest{}
+	f.manifest.Forget()
 	f.lastRunSucceeded = false
-	f.guard.matchedManifestDigest = ""
+	f.guard.matchedFingerprint = domain.Digest{}
 	location := dir.String()
 	failure := err.Error()
 	err = fmt.Errorf("archive to %s: %w", dir, err)
@@ -201,7 +210,7 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 	}
 	_, err = f.pool.Exec(ctx, finishRunSQL, dir.String(), m.Last(), len(m.Files), m.Erased)
 	f.lastRunSucceeded = err == nil
-	f.guard.matchedManifestDigest = m.Digest()
+	f.guard.matchedFingerprint = m.Fingerprint()
 	return eventstore.FromPg(err)
 }
 
@@ -221,9 +230,26 @@ func (f *Follower) eraseAndArchive(ctx context.Context, dir storage.Store, reque
 	return done, nil
 }
 
+// refreshManifest reads what has changed in the manifest. The first time, it begins with the reader's entries.
+func (f *Follower) refreshManifest(ctx context.Context, dir storage.Store) error {
+	if f.manifest.Format == "" {
+		l, err := f.reader.Listing(ctx)
+		if err != nil {
+			return err
+		}
+		f.manifest = l.Manifest()
+	}
+	m, err := f.manifest.Refresh(dir)
+	if err == nil {
+		f.manifest = m
+	}
+	return err
+}
+
 // reloadManifest drops the changes of the manifest that a failed step has not saved.
 func (f *Follower) reloadManifest(dir storage.Store) error {
-	m, err := layout.ReadManifest(dir)
+	f.manifest.Forget()
+	m, err := f.manifest.Refresh(dir)
 	if err != nil {
 		return err
 	} else if m.Version != f.manifest.Version { // another writer has taken over the manifest
@@ -240,22 +266,22 @@ func (f *Follower) repair(ctx context.Context, dir storage.Store, suspects []str
 	if len(suspects) == 0 {
 		return false, nil
 	}
-	before := f.manifest.Digest()
+	before := f.manifest.Fingerprint()
 	lost, err := writer.Repair(ctx, &f.manifest, f.source, dir, suspects)
 	if err != nil {
 		return false, err
 	}
-	return f.manifest.Digest() != before, f.recordDamagedFiles(ctx, suspects, layout.Blamed(lost.Err()))
+	return f.manifest.Fingerprint() != before, f.recordDamagedFiles(ctx, suspects, layout.Blamed(lost.Err()))
 }
 
 // reconcileManifest reloads the changed parts of the manifest, and records in the log any files that it may not know about. It
 // lists the archive only if a run may have left stray files, or before an erasure, which must not miss any.
 func (f *Follower) reconcileManifest(ctx context.Context, dir storage.Store, before archiverProgress, erasing bool) (found writer.Swept, err error) {
-	if f.manifest, err = f.manifest.Refresh(dir); err != nil {
+	if err := f.refreshManifest(ctx, dir); err != nil {
 		return found, err
 	}
 	m := &f.manifest
-	if err := m.CheckEnd(before.archivedTo); err != nil {
+	if err := layout.CheckEnd(m.Last(), before.archivedTo); err != nil {
 		return found, err
 	}
 	if err := f.guard.claimOwnership(ctx, dir, m); err != nil {

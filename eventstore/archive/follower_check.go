@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,8 +28,8 @@ const (
 // integrityChecker holds the state of the integrity checks. They only read the archive, so they need not wait for a run.
 type integrityChecker struct {
 	sync.Mutex
-	manifest layout.Manifest
-	guard    ownerGuard
+	listing *layout.Listing // during a check
+	guard   ownerGuard
 }
 
 // After a large file, scrubbed_at lies some minutes in the future. More than a day means that the clock was ahead.
@@ -82,12 +83,11 @@ func (f *Follower) runDueChecks(ctx context.Context, scrub bool) (released bool,
 	} else if c.scrubDue = c.scrubDue && scrub; err != nil || c.checkRequestedTo == 0 && len(c.keptRangesToCheck) == 0 && !c.scrubDue {
 		return false, eventstore.FromPg(err)
 	}
-	m := &f.checker.manifest
-	if *m, err = m.Refresh(dir); err == nil {
-		err = m.CheckEnd(c.archivedTo)
+	if f.checker.listing, err = f.reader.Listing(ctx); err == nil {
+		err = layout.CheckEnd(f.checker.listing.Last(), c.archivedTo)
 	}
 	if err == nil && (c.checkRequestedTo > 0 || len(c.keptRangesToCheck) > 0) { // a file that another database has rewritten matches its digest too
-		err = f.checker.guard.checkLogCoversArchive(ctx, dir, m, false)
+		err = f.checker.guard.checkLogCoversArchive(ctx, dir, new(f.checker.listing.Manifest()), false)
 	}
 	if err == nil && c.checkRequestedTo > 0 {
 		released, err = f.checkExpiredEventFiles(ctx, dir, &c)
@@ -113,9 +113,12 @@ where location = $1 and leat_core.digest_at($3) = $4`
 
 // checkExpiredEventFiles reads the files from the beginning of the log to the position that retention wants to drop.
 func (f *Follower) checkExpiredEventFiles(ctx context.Context, dir storage.Store, c *dueChecks) (intact bool, err error) {
-	files := slices.DeleteFunc(slices.Clone(f.checker.manifest.Files), func(file layout.File) bool {
-		return file.From > c.checkRequestedTo || file.To < c.logBegin && (!file.Kept() || file.Seal != c.lastDropPosition)
-	})
+	var files []layout.File
+	for file := range f.checker.listing.Files() {
+		if file.From <= c.checkRequestedTo && (file.To >= c.logBegin || file.Kept() && file.Seal == c.lastDropPosition) {
+			files = append(files, *file)
+		}
+	}
 	if len(files) == 0 || c.checkRequestedTo < c.logBegin || c.anyDamaged(files) {
 		return false, nil
 	}
@@ -153,7 +156,7 @@ func (f *Follower) checkKeptEventFiles(ctx context.Context, dir storage.Store, c
 		upTo        *int64
 	)
 	wanted := c.keptRangesToCheck
-	for _, file := range f.checker.manifest.Files {
+	for file := range f.checker.listing.Files() {
 		low, high := int64(file.From), int64(file.To)
 		for len(wanted) > 0 && wanted[0].Upper <= low {
 			wanted = wanted[1:]
@@ -161,7 +164,7 @@ func (f *Follower) checkKeptEventFiles(ctx context.Context, dir storage.Store, c
 		if len(wanted) == 0 || wanted[0].Lower > high {
 			continue
 		}
-		files = append(files, file)
+		files = append(files, *file)
 		lows = append(lows, low)
 		highs = append(highs, high)
 		if size += file.Size; size >= maxKeptCheckBytes {
@@ -184,16 +187,17 @@ update leat.archiver set scrubbed_from = $3, scrubbed_at = clock_timestamp() + $
 
 // scrub reads the next file of the background check. It goes backwards, so a pass ends however fast the archive grows.
 func (f *Follower) scrub(ctx context.Context, dir storage.Store, c *dueChecks) error {
-	files := f.checker.manifest.Files
-	i := slices.IndexFunc(files, func(file layout.File) bool { return file.From >= c.scrubbedFrom })
-	if i <= 0 {
-		i = len(files)
+	var before, last *layout.File
+	for last = range f.checker.listing.Files() {
+		if last.From < c.scrubbedFrom {
+			before = last
+		}
 	}
-	if i == 0 {
+	file := cmp.Or(before, last)
+	if file == nil {
 		return nil
 	}
-	file := files[i-1]
-	if _, err := f.verifyFiles(ctx, dir, []layout.File{file}); err != nil {
+	if _, err := f.verifyFiles(ctx, dir, []layout.File{*file}); err != nil {
 		return err
 	}
 	_, err := f.pool.Exec(ctx, recordScrubProgressSQL, dir.String(), c.scrubbedFrom, file.From, time.Duration(file.Size)*(time.Second/scrubBytesPerSecond))
@@ -219,17 +223,14 @@ func (f *Follower) recordDamagedFiles(ctx context.Context, inspected, damaged []
 // verifyFiles reads some files and the parts of the manifest that list them, and records their damage.
 func (f *Follower) verifyFiles(ctx context.Context, dir storage.Store, files []layout.File) (intact bool, err error) {
 	var names, damaged []string
-	m := &f.checker.manifest
 	checks := map[string]func(context.Context, storage.Store) (damage, err error){}
 	for i := range files {
 		checks[files[i].Name] = files[i].Inspect
 	}
-	rest := m.Files
-	for _, p := range m.Parts {
-		if slices.ContainsFunc(rest[:p.Files], func(file layout.File) bool { return checks[file.Name] != nil }) {
+	for p, listed := range f.checker.listing.Parts() {
+		if slices.ContainsFunc(listed, func(file layout.File) bool { return checks[file.Name] != nil }) {
 			checks[p.Name] = p.Inspect
 		}
-		rest = rest[p.Files:]
 	}
 	for name, check := range checks {
 		damage, err := check(ctx, dir)
@@ -242,13 +243,10 @@ func (f *Follower) verifyFiles(ctx context.Context, dir storage.Store, files []l
 		}
 	}
 	if intact = len(damaged) == 0; !intact { // an erasure may have replaced the files meanwhile
-		if *m, err = m.Refresh(dir); err != nil {
+		if f.checker.listing, err = f.reader.Listing(ctx); err != nil {
 			return false, err
 		}
-		damaged = slices.DeleteFunc(damaged, func(name string) bool {
-			return !slices.ContainsFunc(m.Files, func(file layout.File) bool { return file.Name == name }) &&
-				!slices.ContainsFunc(m.Parts, func(p layout.Part) bool { return p.Name == name })
-		})
+		damaged = slices.DeleteFunc(damaged, func(name string) bool { return !f.checker.listing.Lists(name) })
 	}
 	return intact, f.recordDamagedFiles(ctx, names, damaged)
 }

@@ -50,9 +50,9 @@ type ownerGuard struct {
 	mustExist     bool      // do not create an archive
 	forceTakeover bool      // take the archive over
 
-	matchedManifestDigest string // digest of the last manifest that agreed with the log
-	archiveClosed         bool   // the log cannot continue that manifest
-	sparedFile            bool   // the sweep has kept an unlisted file, which erasures do not reach
+	matchedFingerprint domain.Digest // of the last manifest that agreed with the log
+	archiveClosed      bool          // the log cannot continue that manifest
+	sparedFile         bool          // the sweep has kept an unlisted file, which erasures do not reach
 }
 
 // checkOwnership returns the archive's owner from now on, or an error unless that is the guard's database. It writes nothing.
@@ -97,7 +97,7 @@ func (g *ownerGuard) claimOwnership(ctx context.Context, dir storage.Store, m *l
 // checkLogCoversArchive returns an error if the archive has events or erasures that the log lacks. confirmed means that an operator has
 // accepted such events, so that an erasure may rewrite their files.
 func (g *ownerGuard) checkLogCoversArchive(ctx context.Context, dir storage.Store, m *layout.Manifest, confirmed bool) error {
-	if len(m.Files) == 0 || g.matchedManifestDigest == m.Digest() {
+	if len(m.Files) == 0 || g.matchedFingerprint == m.Fingerprint() {
 		return nil
 	}
 	page, _, err := writer.NextPage(ctx, g.source, m.End())
@@ -122,7 +122,7 @@ func (g *ownerGuard) checkLogCoversArchive(ctx context.Context, dir storage.Stor
 			"run leat archive --takeover --to "+dir.String()+" if you only want to erase in it")
 	}
 	if err == nil {
-		g.matchedManifestDigest = m.Digest()
+		g.matchedFingerprint = m.Fingerprint()
 	}
 	return err
 }
@@ -185,12 +185,12 @@ func (f *Follower) checkOwnerAndRegister(ctx context.Context, dir storage.Store)
 		f.previousLocation = ""
 		return nil
 	}
-	if f.manifest, err = f.manifest.Refresh(dir); err != nil {
+	if err := f.refreshManifest(ctx, dir); err != nil {
 		return err
 	}
 	if !moving {
 		f.previousLocation = ""
-		err = f.manifest.CheckEnd(archivedTo)
+		err = layout.CheckEnd(f.manifest.Last(), archivedTo)
 	} else if len(f.manifest.Files) == 0 && restored <= archivedTo && !f.formerArchiveTakenOver(ctx) { // probably a mistyped location
 		err = fmt.Errorf("there is no archive here, and the log already has one in %s: correct --archive, copy the archive here, "+
 			"or start a broker once with --archive off to give up the former one", f.previousLocation)

@@ -22,8 +22,10 @@ func Manifest(location string) (archive.Manifest, error) {
 		return archive.Manifest{}, err
 	}
 	m, err := layout.Open(dir)
-	files := make([]archive.File, len(m.Files))
-	for i, f := range m.Files {
+	whole, failure := m.Whole(dir)
+	err = errors.Join(err, failure)
+	files := make([]archive.File, len(whole))
+	for i, f := range whole {
 		files[i] = archive.File(f)
 	}
 	return archive.Manifest{Format: m.Format, Files: files, Erased: m.Erased, Erasing: m.Erasing}, err

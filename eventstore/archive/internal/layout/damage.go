@@ -161,8 +161,8 @@ func (f *File) Inspect(ctx context.Context, dir storage.Store) (damage, err erro
 	return classifyReadError(ctx, damage)
 }
 
-// Inspect checks one part file of the manifest for damage, like File.inspect. A running broker has the part's entries
-// in memory, so it would not otherwise notice its loss.
+// Inspect checks one part file of the manifest for damage, like File.inspect. A running broker has loaded the
+// part's entries, so it would not otherwise notice its loss.
 func (p Part) Inspect(ctx context.Context, dir storage.Store) (damage, err error) {
 	_, err = p.read(dir)
 	return classifyReadError(ctx, err)

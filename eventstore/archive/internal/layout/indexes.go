@@ -115,9 +115,8 @@ func indexFitsFile(x *index.Index, f *File) bool {
 
 // ReadSummary returns nil if the manifest has no valid summary of the file.
 func (f *File) ReadSummary() *index.Keys {
-	data, err := base64.StdEncoding.DecodeString(f.Index)
-	if k := new(index.Keys); err == nil && f.decodeIndexData(data, k) {
-		return k
+	if k := f.Summary(); k != nil {
+		return new(*k)
 	}
 	return nil
 }

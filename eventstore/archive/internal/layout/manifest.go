@@ -23,7 +23,7 @@ const (
 	manifestFormat = "leat-archive-1"
 )
 
-// Manifest lists the files of an archive, in the order of the log.
+// Manifest lists the files of an archive, in the order of the log. It is a writer's own copy of a Listing.
 type Manifest struct {
 	Format string `json:"format"`
 	Files  []File `json:"files"`
@@ -38,11 +38,13 @@ type Manifest struct {
 	// The rest is the state of a run. storedManifest says which of it is saved.
 	Owner   Owner           `json:"-"`
 	Version storage.Version `json:"-"` // version of manifest.json when it was last read or saved
-	Parts   []Part          `json:"-"` // manifest parts, which list the older files
+	Parts   []Part          `json:"-"` // manifest parts, which list the older files; shared, so read-only
 	Writer  string          `json:"-"` // this run's ID; see File.Writer
 	Folds   bool            `json:"-"` // saving may move entries out of manifest.json into new part files
 
 	Suspects []string `json:"-"` // files that the sweep before this run found missing or truncated
+
+	stored *Listing // see Stored
 }
 
 // File is a range of the log in a file.
@@ -65,7 +67,7 @@ type File struct {
 	Receipt string `json:"receipt,omitempty"`
 
 	// The positions that lie in the middle of a transaction, as a PostgreSQL multirange. A restore never stops at one.
-	// Empty if the broker could not tell.
+	// Not stored if the broker could not tell. Set only until the entry is saved: Listing.TransactionsAt loads them.
 	Transactions string `json:"transactions,omitempty"`
 	// End positions of the file's sealed ranges (links in the log's hash chain), other than the last, whose log.sealed
 	// events lie beyond the file. A restore recomputes their digests.
@@ -74,11 +76,14 @@ type File struct {
 	Missing [][2]domain.Position `json:"missing,omitempty"`
 	// Whether a .tree sidecar file holds the salts and hashes of the events.
 	Tree bool `json:"tree,omitempty"`
-	// A summary of the .index sidecar file, which lets a lookup skip both the index and the events.
+	// A summary of the .index sidecar file, which lets a lookup skip both the index and the events. Set only until the entry is
+	// saved: ReadSummary returns it in any case.
 	Index string `json:"index,omitempty"`
 	// In a bucket: a random name of the run that has written the file. It is part of the file's name, so no two runs ever
 	// write the same object.
 	Writer string `json:"writer,omitempty"`
+
+	leanMembers
 }
 
 // Cursor returns the point in the log's hash chain at the end of the file.
@@ -113,8 +118,8 @@ func Open(dir storage.Store) (Manifest, error) {
 		if missing == nil {
 			break
 		}
-		before := m.Digest() // reload the manifest and retry if it changed, as a writer may have replaced the file
-		if m, err = m.Refresh(dir); err == nil && m.Digest() == before {
+		before := m.Fingerprint() // reload the manifest and retry if it changed, as a writer may have replaced the file
+		if m, err = m.Refresh(dir); err == nil && m.Fingerprint() == before {
 			return m, missing
 		}
 	}
@@ -138,9 +143,11 @@ func (m *Manifest) checkSizes(dir storage.Store, sizes map[string]int64) error {
 	return damage.Err()
 }
 
-func (m *Manifest) normalizeAndValidate() error {
-	for i := range m.Files {
-		f := &m.Files[i]
+// validate checks consecutive entries, and fills in their defaults.
+func validate(files []File) error {
+	var previous *File
+	for i := range files {
+		f := &files[i]
 		if f.Format == "" { // written by a release that supported only NDJSON
 			f.Format = codec.NDJSON
 		}
@@ -150,9 +157,18 @@ func (m *Manifest) normalizeAndValidate() error {
 		if f.Name != f.WantedName() || f.Writer != "" && !isRandomName(f.Writer) {
 			return fmt.Errorf("the manifest has a file %q for the positions %d to %d", f.Name, f.From, f.To)
 		}
-		if i > 0 && (f.From != m.Files[i-1].To+1 || f.Previous != m.Files[i-1].Digest) {
-			return fmt.Errorf("the file %s of the manifest does not follow on %s", f.Name, m.Files[i-1].Name)
+		if err := checkFollows(previous, f); err != nil {
+			return err
 		}
+		previous = f
+	}
+	return nil
+}
+
+// checkFollows returns an error unless f continues the previous file, which may be nil.
+func checkFollows(previous, f *File) error {
+	if previous != nil && (f.From != previous.To+1 || f.Previous != previous.Digest) {
+		return fmt.Errorf("the file %s of the manifest does not follow on %s", f.Name, previous.Name)
 	}
 	return nil
 }
@@ -288,13 +304,13 @@ type Owner struct {
 	TakenAt  domain.Position `json:"takenAt,omitempty"` // where the archive ended at the takeover, if there was one
 }
 
-// CheckEnd returns an error if the archive has lost files at its end.
-func (m *Manifest) CheckEnd(reached domain.Position) error {
-	if m.Last() >= reached {
+// CheckEnd returns an error if an archive that ends at the position last has lost files there.
+func CheckEnd(last, reached domain.Position) error {
+	if last >= reached {
 		return nil
 	}
 	return fmt.Errorf("the archive ends at position %d, but it had reached %d: restore its files and its newest %s, give all brokers "+
-		"the same directory, or begin a new archive after a start with --archive off", m.Last(), reached, ManifestName)
+		"the same directory, or begin a new archive after a start with --archive off", last, reached, ManifestName)
 }
 
 // LastFormat returns the format of the last file, or NDJSON.

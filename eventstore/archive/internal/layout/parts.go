@@ -1,21 +1,17 @@
 package layout
 
 import (
-	"bytes"
 	"crypto/sha256"
+	"crypto/subtle"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
+	"reflect"
 	"slices"
 	"strings"
 
-	"golang.org/x/sync/errgroup"
-
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/domain"
-	"leat/eventstore/literal"
+	"leat/eventstore/safefile"
 )
 
 const (
@@ -42,6 +38,35 @@ type Part struct {
 	Name   string        `json:"file"`
 	Files  int           `json:"files"`
 	SHA256 domain.Digest `json:"sha256"`
+
+	content *partContent
+}
+
+// partContent is what stays in memory of a part. It is immutable.
+type partContent struct {
+	files       []File
+	fingerprint domain.Digest // see Manifest.Fingerprint
+	spared      *spared       // nil if the listing has no spare
+}
+
+func fingerprintOf(files []File) (sum domain.Digest) {
+	for i := range files {
+		subtle.XORBytes(sum[:], sum[:], files[i].SHA256[:])
+	}
+	return sum
+}
+
+// Fingerprint changes when a file is added or replaced. Unlike Digest, it does not go through the entries of the parts, so it
+// ignores their unsaved changes.
+func (m *Manifest) Fingerprint() (sum domain.Digest) {
+	rest := m.Files
+	for _, p := range m.Parts {
+		subtle.XORBytes(sum[:], sum[:], p.content.fingerprint[:])
+		rest = rest[p.Files:]
+	}
+	newest := fingerprintOf(rest)
+	subtle.XORBytes(sum[:], sum[:], newest[:])
+	return sum
 }
 
 // IsPart reports whether a name is that of a part of the manifest.
@@ -51,69 +76,7 @@ func IsPart(name string) bool {
 	return ours && finished && isRandomName(random)
 }
 
-// ReadManifest reads the manifest, and does not look at the files.
-func ReadManifest(dir storage.Store) (Manifest, error) { return new(Manifest).Refresh(dir) }
-
-// Refresh returns the current manifest. It reads only the parts that m lacks, so m must have no unsaved changes.
-func (m *Manifest) Refresh(dir storage.Store) (Manifest, error) {
-	var before []byte
-	for {
-		text, version, err := dir.Load(ManifestName)
-		if errors.Is(err, fs.ErrNotExist) {
-			return Manifest{Format: manifestFormat, Files: []File{}}, nil
-		} else if err != nil {
-			return Manifest{}, fmt.Errorf("read the manifest: %w", err)
-		}
-		next, err := m.parse(dir, text)
-		next.Version = version
-		if !errors.Is(err, fs.ErrNotExist) || bytes.Equal(text, before) {
-			return next, err
-		}
-		before = text // a part file is missing: retry, because a writer may just have replaced it
-	}
-}
-
-func (m *Manifest) parse(dir storage.Store, text []byte) (Manifest, error) {
-	stored := storedManifest{Manifest: Manifest{Format: manifestFormat, Files: []File{}}}
-	text, err := literal.Text(text)
-	if err == nil {
-		err = json.Unmarshal(text, &stored)
-	}
-	if err != nil {
-		return Manifest{}, fmt.Errorf("read %s: %w", dir.Path(ManifestName), err)
-	}
-	next := stored.Manifest
-	next.Owner = stored.Owner
-	if next.Format != manifestFormat && next.Format != multipartFormat {
-		return next, fmt.Errorf("%s is of the format %q, not %q", dir.Path(ManifestName), next.Format, manifestFormat)
-	}
-	known := map[Part][]File{}
-	rest := m.Files
-	for _, p := range m.Parts {
-		known[p], rest = rest[:p.Files], rest[p.Files:]
-	}
-	lists := make([][]File, len(stored.Parts))
-	var group errgroup.Group
-	group.SetLimit(8)
-	for i, p := range stored.Parts {
-		if lists[i] = known[p]; lists[i] == nil {
-			group.Go(func() (err error) {
-				lists[i], err = p.read(dir)
-				return err
-			})
-		}
-	}
-	if err := group.Wait(); err != nil {
-		return Manifest{}, fmt.Errorf("read the manifest: %w", err)
-	}
-	next.Format = manifestFormat
-	if len(lists) > 0 {
-		next.Parts = stored.Parts
-		next.Files = append(slices.Concat(lists...), next.Files...)
-	}
-	return next, next.normalizeAndValidate()
-}
-
+// read returns the entries of the part, as they are stored.
 func (p Part) read(dir storage.Store) (files []File, err error) {
 	if !IsPart(p.Name) {
 		return nil, fmt.Errorf("%q is not the name of a part", p.Name)
@@ -128,59 +91,112 @@ func (p Part) read(dir storage.Store) (files []File, err error) {
 	return files, nil
 }
 
-// writePart stores the JSON text of some entries.
-func writePart(dir storage.Store, text []byte, files int) (Part, error) {
-	p := Part{Name: partPrefix + randomName() + ".json", Files: files, SHA256: sha256.Sum256(text)}
-	return p, dir.Write(p.Name, func(file *os.File) error {
-		_, err := file.Write(text)
-		return err
+// writePart stores whole entries, whose JSON text is given, and whose lean form is files.
+func (l *Listing) writePart(dir storage.Store, text []byte, whole, files []File) (Part, error) {
+	p := Part{Name: partPrefix + randomName() + ".json", Files: len(files), SHA256: sha256.Sum256(text)}
+	p.content = l.spare.newContent(&p, whole, files)
+	return p, dir.Write(p.Name, safefile.Bytes(text))
+}
+
+// rewritePart stores the changed entries of a part as a new one. If the old one cannot be read, only a spare can stand in for it.
+func (l *Listing) rewritePart(dir storage.Store, old Part, entries []File) (Part, error) {
+	stored, err := old.read(dir)
+	if err != nil && old.content.spared != nil {
+		stored, err = l.spare.recover(old.content)
+	}
+	if err != nil {
+		return Part{}, err
+	}
+	whole := complete(entries, stored)
+	text, err := json.Marshal(whole)
+	if err != nil {
+		return Part{}, err
+	}
+	return l.writePart(dir, text, whole, leanOf(entries, whole))
+}
+
+// Save replaces the manifest atomically. It compares all entries with the stored ones.
+func (m *Manifest) Save(dir storage.Store) error {
+	return m.save(dir, func(p Part, _ int, entries []File) bool { return !reflect.DeepEqual(entries, p.content.files) })
+}
+
+// SaveEntries is Save for a caller who knows which of the older entries have changed.
+func (m *Manifest) SaveEntries(dir storage.Store, changed ...int) error {
+	return m.save(dir, func(p Part, first int, _ []File) bool {
+		return slices.ContainsFunc(changed, func(i int) bool { return first <= i && i < first+p.Files })
 	})
 }
 
-// Save replaces the manifest atomically.
-func (m *Manifest) Save(dir storage.Store) error {
+// SaveEnd saves the manifest without rewriting its existing part files, so the entries in those must be unchanged.
+func (m *Manifest) SaveEnd(dir storage.Store) error { return m.SaveEntries(dir) }
+
+// RepairPart writes a damaged part again.
+func (m *Manifest) RepairPart(dir storage.Store, name string) error {
+	return m.save(dir, func(p Part, _ int, _ []File) bool { return p.Name == name })
+}
+
+// save is the only writer of the manifest. It takes what a lean entry lacks from the stored one, so no caller can lose that.
+func (m *Manifest) save(dir storage.Store, rewrites func(p Part, first int, entries []File) bool) (err error) {
+	l := m.Stored()
+	stored := storedManifest{Manifest: *m, Owner: m.Owner, Parts: slices.Clone(m.Parts), Writer: m.Writer}
 	var replaced []string
-	rest := m.Files
+	first := 0
 	for i, p := range m.Parts {
-		text, err := json.Marshal(rest[:p.Files])
-		rest = rest[p.Files:]
-		if err == nil && sha256.Sum256(text) != p.SHA256 {
+		if entries := m.Files[first:][:p.Files]; rewrites(p, first, entries) {
+			if stored.Parts[i], err = l.rewritePart(dir, p, entries); err != nil {
+				return err
+			}
 			replaced = append(replaced, p.Name)
-			m.Parts[i], err = writePart(dir, text, p.Files)
 		}
-		if err != nil {
-			return err
-		}
+		first += p.Files
 	}
-	err := m.SaveEnd(dir)
+	stored.Files = complete(m.Files[first:], l.whole)
+	newest, err := m.fold(dir, &stored, leanOf(m.Files[first:], stored.Files))
+	if err != nil {
+		return err
+	}
+	text, err := json.MarshalIndent(stored, "", "  ")
+	if err != nil {
+		return err
+	}
+	text = append(text, '\n')
+	if m.Version, err = dir.Swap(ManifestName, text, m.Version); err != nil {
+		return err
+	}
+	m.stored = l.followedBy(&stored, newest, text, m.Version)
+	m.adoptStored()
 	for i := 0; err == nil && i < len(replaced); i++ {
 		err = dir.Remove(replaced[i])
 	}
 	return err
 }
 
-// SaveEnd saves the manifest without rewriting its existing part files, so the entries in those must be unchanged.
-func (m *Manifest) SaveEnd(dir storage.Store) error {
-	stored := storedManifest{Manifest: *m, Owner: m.Owner, Writer: m.Writer}
-	for _, p := range m.Parts {
-		stored.Files = stored.Files[p.Files:]
-	}
+// fold moves the entries of manifest.json to a new part, if they have become too many. It gets and returns them in their lean form.
+func (m *Manifest) fold(dir storage.Store, stored *storedManifest, newest []File) ([]File, error) {
 	if text, err := json.Marshal(stored.Files); err == nil && m.Folds && len(text) > partThresholdBytes {
-		p, err := writePart(dir, text, len(stored.Files))
+		p, err := m.Stored().writePart(dir, text, stored.Files, newest)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		m.Parts = append(m.Parts, p)
+		stored.Parts = append(stored.Parts, p)
 		stored.Files = []File{}
+		newest = nil
 	}
-	stored.Parts = m.Parts
-	if len(m.Parts) > 0 {
+	if len(stored.Parts) > 0 {
 		stored.Format = multipartFormat
 	}
-	text, err := json.MarshalIndent(stored, "", "  ")
-	if err != nil {
-		return err
+	return newest, nil
+}
+
+// adoptStored gives m the parts and the lean entries that it has just saved.
+func (m *Manifest) adoptStored() {
+	rest := m.Files
+	for i, p := range m.stored.parts {
+		if i >= len(m.Parts) || p.content != m.Parts[i].content {
+			copy(rest, p.content.files)
+		}
+		rest = rest[p.Files:]
 	}
-	m.Version, err = dir.Swap(ManifestName, append(text, '\n'), m.Version)
-	return err
+	copy(rest, m.stored.newest)
+	m.Parts = m.stored.parts
 }

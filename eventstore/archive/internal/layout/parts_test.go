@@ -26,7 +26,7 @@ func (m *meter) ReadFile(name string) ([]byte, error) {
 	return data, err
 }
 
-func (m *meter) Load(name string) ([]byte, storage.Version, error) {
+func (m *meter) Load(name string, _ storage.Version) ([]byte, storage.Version, error) {
 	data, err := m.ReadFile(name)
 	return data, "", err
 }

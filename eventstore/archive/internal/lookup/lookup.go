@@ -220,7 +220,7 @@ func (s *Snapshot) Forgotten(id domain.MessageID) (bool, error) {
 
 // Missing returns the first and last positions of the archived log's gaps that overlap a range.
 func (s *Snapshot) Missing(low, high domain.Position) (gaps [][2]domain.Position) {
-	for _, f := range s.files {
+	for f := range s.filesIn(0, s.fileIndexAt(high), false, func(g *group) bool { return g.hasGaps }) {
 		for _, gap := range f.Missing {
 			if gap[0] <= high && gap[1] >= low {
 				gaps = append(gaps, gap)
@@ -249,19 +249,20 @@ func (s *Snapshot) End() (domain.Position, time.Time, error) {
 	// events share one timestamp, and those are short.
 	at = at.Add(-time.Second)
 	end, err := s.FirstSince(at, s.First, s.Last)
-	if err != nil || f.Transactions == "" {
+	if err != nil {
 		return end - 1, at, err
 	}
-	var spans pgtype.Multirange[pgtype.Range[domain.Position]]
-	if err := pgtype.NewMap().Scan(pgtype.Int8multirangeOID, pgtype.TextFormatCode, []byte(f.Transactions), &spans); err != nil {
-		return 0, at, s.recordFailure(err)
-	}
-	for _, span := range spans {
-		if span.Lower < end && s.Last < span.Upper {
-			end = span.Lower
+	multiranges, _, err := s.listing.TransactionsAt(s.dir, s.Last)
+	for i := 0; err == nil && i < len(multiranges); i++ {
+		var spans pgtype.Multirange[pgtype.Range[domain.Position]]
+		err = pgtype.NewMap().Scan(pgtype.Int8multirangeOID, pgtype.TextFormatCode, []byte(multiranges[i]), &spans)
+		for _, span := range spans {
+			if span.Lower < end && s.Last < span.Upper {
+				end = span.Lower
+			}
 		}
 	}
-	return end - 1, at, nil
+	return end - 1, at, s.recordFailure(err)
 }
 
 // Channel is one incarnation of a channel name, from declaration to deletion, as far as the archive knows it.

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"leat/eventstore/archive/internal/codec"
-	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/domain"
@@ -58,16 +57,11 @@ type Reader struct {
 	trees  lruCache[[]tree.Stored]
 
 	mu             sync.Mutex // held while the manifest is read
-	manifest       layout.Manifest
-	files          []*indexedFile
+	listing        *layout.Listing
+	listed         *layout.Listing // what fileList shows
+	listedRuns     []run
 	manifestPinned bool // lookups reuse the loaded manifest instead of rereading it; see Pin
-}
-
-// indexedFile is what a Reader knows of a file.
-type indexedFile struct {
-	layout.File
-	summary atomic.Pointer[index.Keys] // nil: no summary, so the index must be read
-	index   atomic.Pointer[index.Index]
+	fileList
 }
 
 // NewReader returns a reader of an archive. One for an erasure replaces outdated indexes in memory.
@@ -78,6 +72,7 @@ func NewReader(dir storage.Store, erasing bool) *Reader {
 		manifestSlot:  make(semaphore, 1),
 		stalls:        stalls{signal: make(chan struct{})},
 		servesErasure: erasing,
+		listing:       new(layout.Listing),
 	}
 }
 
@@ -175,24 +170,15 @@ func (r *Reader) snapshot(ctx context.Context, stale bool) (*Snapshot, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if stale || !r.manifestPinned {
-		m, err := r.manifest.Refresh(r.dir.With(ctx))
-		if err != nil {
+		if err := r.refresh(ctx); err != nil {
 			return nil, err
 		}
-		r.manifest = m
 	}
 	if r.cachedIndexBlocks.Load() > CachedBlocks {
 		r.evictIndexes(r.files)
 		r.evictEvents()
 	}
-	return r.snapshotForManifest(ctx, &r.manifest), nil
-}
-
-// Current returns the manifest that the last lookup has used.
-func (r *Reader) Current() *layout.Manifest {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return new(r.manifest)
+	return r.snapshotOfListing(ctx), nil
 }
 
 func (r *Reader) evictIndexes(files []*indexedFile) {
@@ -208,34 +194,12 @@ func (r *Reader) evictEvents() {
 	r.trees.clear()
 }
 
-// ReadAt calls use with the archive as a manifest in memory describes it. The caller is the Reader's only user.
+// ReadAt calls use with the archive as a manifest was last read or saved, which use may go on changing. The caller is the Reader's only user.
 func (r *Reader) ReadAt(ctx context.Context, m *layout.Manifest, use func(*Snapshot) error) error {
-	s := r.snapshotForManifest(ctx, m)
+	r.listing = m.Stored()
+	s := r.snapshotOfListing(ctx)
 	defer s.closeCursor()
 	return use(s)
-}
-
-// snapshotForManifest returns a Snapshot of the archive for a manifest. The caller holds mu, or is the Reader's only user.
-func (r *Reader) snapshotForManifest(ctx context.Context, m *layout.Manifest) *Snapshot {
-	files := make([]*indexedFile, len(m.Files))
-	for i := range m.Files {
-		f := &m.Files[i]
-		if i < len(r.files) && r.files[i].Name == f.Name && r.files[i].SHA256 == f.SHA256 && r.files[i].Index == f.Index {
-			files[i] = r.files[i]
-			continue
-		}
-		if i < len(r.files) { // the file or its index was replaced, so drop cached events, which may hold erased data
-			r.evictEvents()
-		}
-		files[i] = &indexedFile{File: *f}
-		files[i].summary.Store(f.ReadSummary())
-	}
-	r.files = files
-	return &Snapshot{
-		First: m.CompleteFrom(), Last: m.Last(), Erased: m.Erased, pendingErasureIDs: m.Erasing,
-		ctx: ctx, dir: countingStore{r.dir.With(ctx), &r.Bytes}, files: files, reader: r, skippedDamagedFiles: layout.SkippedIn(ctx),
-		channels: map[string][]*Channel{}, trees: map[int]tree.Segments{},
-	}
 }
 
 // countingStore counts the bytes that are read.

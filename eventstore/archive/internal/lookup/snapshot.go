@@ -28,11 +28,12 @@ type Snapshot struct {
 
 	ctx                 context.Context //nolint:containedctx // like a transaction, it belongs to one call
 	dir                 countingStore
-	files               []*indexedFile
+	listing             *layout.Listing
 	reader              *Reader
 	lastReadErr         error              // the most recent read error
 	skippedDamagedFiles *layout.DamageList // nil: a damaged file is an error; see SkipDamaged
 
+	fileList
 	pendingErasureIDs []domain.MessageID // messages of an unfinished erasure; see Manifest.Erasing
 
 	cursor   cursor
@@ -78,12 +79,7 @@ func Each(s *Snapshot, q Search, visit func(e *wire.Event) (more bool, err error
 
 // eachBlock visits the blocks that may match a search, without reading them.
 func (s *Snapshot) eachBlock(q Search, visit func(f *indexedFile, x *index.Index, n int) (more bool, err error)) error {
-	files := s.files[s.fileIndexAt(q.Low):]
-	files = files[:min(len(files), max(0, s.fileIndexAt(q.High)+1-s.fileIndexAt(q.Low)))]
-	for _, f := range inOrder(files, q.backwards) {
-		if summary := f.summary.Load(); summary != nil && !q.May(summary) {
-			continue
-		}
+	for f := range s.filesFor(q) {
 		x, err := s.loadIndex(f)
 		if err != nil {
 			return err
@@ -127,9 +123,9 @@ func (s *Snapshot) skipDamagedFile(f *indexedFile, failure error) error {
 	if s.skippedDamagedFiles == nil {
 		return s.recordFailure(failure)
 	}
-	if errors.Is(failure, fs.ErrNotExist) && !s.skippedDamagedFiles.Has(&f.File) { // an erasure may have replaced the file, which is no damage
-		m, err := layout.ReadManifest(s.dir)
-		if err != nil || !slices.ContainsFunc(m.Files, func(listed layout.File) bool { return listed.Name == f.Name }) {
+	if errors.Is(failure, fs.ErrNotExist) && !s.skippedDamagedFiles.Has(f.File) { // an erasure may have replaced the file, which is no damage
+		l, err := s.listing.Refresh(s.dir)
+		if err != nil || !l.Lists(f.Name) {
 			return s.recordFailure(cmp.Or(err, failure))
 		}
 	}
@@ -143,7 +139,7 @@ func (s *Snapshot) loadIndex(f *indexedFile) (*index.Index, error) {
 	}
 	x, err := f.ReadIndex(s.dir)
 	if err = cmp.Or(err, s.ctx.Err()); err == nil && (x == nil || s.reader.servesErasure && !x.Detailed()) {
-		if s.skippedDamagedFiles != nil && s.skippedDamagedFiles.Has(&f.File) { // do not download a damaged file for each lookup
+		if s.skippedDamagedFiles != nil && s.skippedDamagedFiles.Has(f.File) { // do not download a damaged file for each lookup
 			return &index.Index{}, nil
 		}
 		s.dir.bytesRead.Add(f.Size)
@@ -285,7 +281,7 @@ func VerifyFiles(s *Snapshot, positions []domain.Position) (intact []int, err er
 		}
 		if err != nil {
 			return nil, fmt.Errorf("erase messages in %s: %w", f.Name, err)
-		} else if s.skippedDamagedFiles == nil || !s.skippedDamagedFiles.Has(&f.File) {
+		} else if s.skippedDamagedFiles == nil || !s.skippedDamagedFiles.Has(f.File) {
 			intact = append(intact, i)
 		}
 	}

@@ -28,7 +28,7 @@ func (s archivedLogAdapter) segments(n int) (tree.Segments, error) {
 	}
 	stored, found := s.reader.trees.get(Fragment{file: s.files[n]})
 	if !found {
-		f := s.files[n].File
+		f := *s.files[n].File
 		listed := f.Tree
 		f.Tree = true // look for a .tree file anyway, because older releases drop this flag from the manifest
 		t, _, err := f.OpenTree(s.dir)

@@ -17,7 +17,7 @@ const positionAtTimeSQL = `-- archive.positionAtTime
 select least(min(e.position) - 1, $2) from leat.events e where e.at > $1`
 
 // commandBoundarySQL moves the position $1 back until it no longer splits the events of one command. A span [a,b) means that
-// events a and b belong to the same command. $2 holds the spans recorded in the manifest. The last three UNION branches
+// events a and b belong to the same command. $2 holds the manifest's spans around $1. The last three UNION branches
 // infer spans from the events where none are recorded: if $3 is true, or for events before a restore. Inferred spans
 // also replace any recorded span from an edited event to its erasure, which earlier releases mistook for one command.
 const commandBoundarySQL = `-- archive.commandBoundary
@@ -84,17 +84,15 @@ func (r *Restore) truncateLog(ctx context.Context, tx pgx.Tx) error {
 			return err
 		}
 	}
-	var spans []string
-	inferred := false
-	for _, f := range r.manifest.Files {
-		if f.From <= wanted {
-			spans = append(spans, cmp.Or(f.Transactions, "{}"))
-			inferred = f.Transactions == ""
-		}
-	}
 	last := wanted
+	inferred := false
 	for tried := last + 1; last < tried; {
 		tried = last
+		spans, known, err := r.manifest.Stored().TransactionsAt(r.dir, tried)
+		if err != nil {
+			return err
+		}
+		inferred = inferred || tried == wanted && !known
 		if err := tx.QueryRow(ctx, commandBoundarySQL, tried, spans, inferred).Scan(&last); err != nil {
 			return err
 		}

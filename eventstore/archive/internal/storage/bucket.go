@@ -145,12 +145,12 @@ func (b *s3Store) Open(name string, size int64) (File, error) {
 }
 
 func (b *s3Store) ReadFile(name string) ([]byte, error) {
-	data, _, err := b.Load(name)
+	data, _, err := b.Load(name, "")
 	return data, err
 }
 
-func (b *s3Store) Load(name string) ([]byte, Version, error) {
-	o := &object{bucket: b, name: name, size: UnknownSize}
+func (b *s3Store) Load(name string, known Version) ([]byte, Version, error) {
+	o := &object{bucket: b, name: name, size: UnknownSize, unless: known}
 	defer o.Close()
 	data, err := io.ReadAll(o)
 	return data, o.version, err
@@ -220,7 +220,7 @@ func (b *s3Store) Swap(name string, data []byte, old Version) (Version, error) {
 	if !errors.Is(err, ErrChanged) {
 		return version, err
 	}
-	switch stored, current, loadErr := b.Load(name); {
+	switch stored, current, loadErr := b.Load(name, ""); {
 	case errors.Is(loadErr, ErrUnavailable): // the conflict may have been with our own first attempt
 		return "", loadErr
 	case loadErr != nil:

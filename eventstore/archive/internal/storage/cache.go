@@ -74,7 +74,7 @@ func (c Cache) download(name string) (*cachedFile, error) {
 		return nil, err
 	}
 	defer remote.Close()
-	file, err := newTempFile()
+	file, err := NewTempFile()
 	if err != nil {
 		return nil, err
 	}

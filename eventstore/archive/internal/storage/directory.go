@@ -33,7 +33,7 @@ func (d dirStore) Open(name string, _ int64) (File, error) {
 
 func (d dirStore) ReadFile(name string) ([]byte, error) { return os.ReadFile(d.Path(name)) }
 
-func (d dirStore) Load(name string) ([]byte, Version, error) {
+func (d dirStore) Load(name string, _ Version) ([]byte, Version, error) {
 	data, err := d.ReadFile(name)
 	return data, "", err
 }

@@ -82,7 +82,7 @@ func (b *s3Store) renewLeaseLoop(version Version, stop <-chan struct{}) {
 	for {
 		select {
 		case <-stop:
-			if _, current, err := b.Load(leaseObjectName); err == nil && current == version {
+			if _, current, err := b.Load(leaseObjectName, ""); err == nil && current == version {
 				_ = b.Remove(leaseObjectName)
 			}
 			return

@@ -39,8 +39,9 @@ type Store interface {
 	Lock() (unlock func() error, err error)
 	// Leased reports whether the lock can expire under a writer that is still running. Only Swap stops such a writer.
 	Leased() bool
-	// Load returns a file's content and its current version, which a later Swap needs.
-	Load(name string) ([]byte, Version, error)
+	// Load returns a file's content and its current version, which a later Swap needs. A leased store may return ErrUnchanged
+	// instead, if the file still has the known version, which is "" for none.
+	Load(name string, known Version) ([]byte, Version, error)
 	// Swap replaces a file. A leased store returns ErrChanged unless the file still has the old version, which is "" for a
 	// missing file. No two writers may pass the same data.
 	Swap(name string, data []byte, old Version) (Version, error)
@@ -63,6 +64,7 @@ const UnknownSize = -1
 var (
 	ErrUnavailable = errors.New("the request to the bucket failed")
 	ErrLocked      = errors.New("is being written by another leat archive")
+	ErrUnchanged   = errors.New("has not changed")
 	ErrChanged     = errors.New("was changed by another writer")
 )
 
@@ -116,7 +118,7 @@ func Spool(file File, use func(File) error) error {
 }
 
 func withTempFile(use func(*os.File) error) error {
-	file, err := newTempFile()
+	file, err := NewTempFile()
 	if err != nil {
 		return err
 	}
@@ -124,8 +126,8 @@ func withTempFile(use func(*os.File) error) error {
 	return use(file)
 }
 
-// newTempFile returns a temporary file without a name, so that a killed process leaves no messages on the disk.
-func newTempFile() (*os.File, error) {
+// NewTempFile returns a temporary file without a name, so that a killed process leaves no messages on the disk.
+func NewTempFile() (*os.File, error) {
 	file, err := safefile.Scratch("", "leat-archive-")
 	if home, _ := os.UserHomeDir(); err != nil && home != "" { // a container may have no other writable place
 		file, err = safefile.Scratch(home, "leat-archive-")

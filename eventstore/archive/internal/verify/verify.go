@@ -89,7 +89,7 @@ func Run(ctx context.Context, config Config) (Verified, error) {
 	for i := 0; err == nil && i < len(m.Files); i++ {
 		if f := &m.Files[i]; !damage.Has(f) {
 			var indexed bool
-			if indexed, err = Index(f, dir); !indexed && f.Index != "" {
+			if indexed, err = Index(f, dir); !indexed && f.ClaimsIndex() {
 				v.Result.Unindexed = append(v.Result.Unindexed, f.Name)
 			}
 		}

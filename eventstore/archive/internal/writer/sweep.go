@@ -166,14 +166,13 @@ func Repair(ctx context.Context, m *layout.Manifest, from Source, dir storage.St
 
 // repairManifestParts checks the manifest's part files that are named in suspects, and rewrites the damaged ones.
 func repairManifestParts(ctx context.Context, m *layout.Manifest, dir storage.Store, suspects []string) error {
-	for i, p := range m.Parts {
+	for _, p := range m.Parts {
 		if !slices.Contains(suspects, p.Name) {
 			continue
 		}
 		damage, err := p.Inspect(ctx, dir)
 		if damage != nil {
-			m.Parts[i].SHA256 = domain.Digest{} // clearing the digest makes save write this part of the manifest again
-			err = m.Save(dir)
+			err = m.RepairPart(dir, p.Name)
 		}
 		if err != nil {
 			return err
@@ -210,7 +209,6 @@ func recopyFileFromLog(ctx context.Context, m *layout.Manifest, from Source, dir
 	if err := copyFromLog(ctx, &f, from, nil, dir, f.Events, i == 0); err != nil {
 		return fmt.Errorf("archive positions %d to %d again: %w", f.From, f.To, err)
 	}
-	f.Transactions = cmp.Or(m.Files[i].Transactions, f.Transactions) // keep the old transaction boundaries, which a restored log no longer knows
 	return Supersede(ctx, m, from, dir, i, &f)
 }
 
@@ -251,7 +249,7 @@ func readLastDrop(ctx context.Context, from Source) (drop Drop, _ error) {
 func Supersede(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store, i int, f *layout.File) error {
 	old := m.Files[i]
 	m.Files[i] = *f
-	if err := m.Save(dir); err != nil {
+	if err := m.SaveEntries(dir, i); err != nil {
 		return fmt.Errorf("write the manifest: %w", err)
 	}
 	return errors.Join(Note(ctx, from, f), old.Remove(dir))

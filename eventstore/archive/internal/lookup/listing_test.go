@@ -1,0 +1,218 @@
+package lookup
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"runtime"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/eventstore/archive/internal/codec"
+	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/domain"
+	"leat/migrations/dbtest"
+)
+
+const positionsPerEntry = 800_000
+
+// syntheticEntry returns the entry of the nth file of a busy broker with 20 queues. There is no such file.
+func syntheticEntry(n, transactions int, random *rand.Rand) layout.File {
+	from := int64(n)*positionsPerEntry + 1
+	f := layout.File{Format: codec.NDJSON, From: domain.Position(from), To: domain.Position(from + positionsPerEntry - 1), Tree: true, Writer: "abcdefghij"}
+	f.Name = f.WantedName()
+	f.SHA256 = sha256.Sum256([]byte(f.Name))
+	f.Previous = sha256.Sum256(fmt.Append(nil, n))
+	f.Digest = sha256.Sum256(fmt.Append(nil, n+1))
+	spans := []byte("{")
+	for i := range int64(transactions) {
+		first := from + i*positionsPerEntry/1000
+		spans = strconv.AppendInt(append(spans, '['), first, 10)
+		spans = append(strconv.AppendInt(append(spans, ','), first+1+random.Int64N(500), 10), "),"...)
+	}
+	f.Transactions = string(spans[:max(1, len(spans)-1)]) + "}"
+	k := index.Keys{Earliest: from, Latest: int64(f.To), Causes: index.Spans{{max(1, from-1000), int64(f.To)}}}
+	for i := range random.Int64N(8) { // late retries
+		old := max(1, from-(8-i)*positionsPerEntry/2)
+		k.Named = append(k.Named, [2]int64{old, old})
+	}
+	k.Named = append(k.Named, [2]int64{from, int64(f.To)})
+	for i := range 20 {
+		channel := index.ChannelKey(fmt.Sprint("queue-", i))
+		k.Arrivals = append(k.Arrivals, [2]int64{channel, channel})
+	}
+	k.Version = 1
+	k.Kinds = []domain.Kind{"log.archived", "log.sealed", "message.acked", "message.delivered", "message.nacked", "message.published"}
+	f.Index = base64.StdEncoding.EncodeToString(f.Bind(&k))
+	return f
+}
+
+// syntheticArchive returns an archive that has only a manifest, in parts of the size that a broker writes.
+func syntheticArchive(t testing.TB, entries, transactions int) storage.Store {
+	t.Helper()
+	dir, err := storage.At(t.Context(), t.TempDir())
+	require.NoError(t, err)
+	var (
+		parts  []layout.Part
+		newest = []layout.File{}
+		size   int
+	)
+	random := rand.New(rand.NewPCG(1, 2))
+	for n := range entries {
+		newest = append(newest, syntheticEntry(n, transactions, random))
+		if size += len(newest[len(newest)-1].Transactions) + 1000; size < 256<<10 {
+			continue
+		}
+		text, err := json.Marshal(newest)
+		require.NoError(t, err)
+		name := []byte("manifest-aaaaaaaaaa.json")
+		for i, digit := range strconv.Itoa(len(parts)) {
+			name[len("manifest-")+i] = byte('b' + digit - '0')
+		}
+		parts = append(parts, layout.Part{Name: string(name), Files: len(newest), SHA256: sha256.Sum256(text)})
+		require.NoError(t, os.WriteFile(dir.Path(string(name)), text, 0o600))
+		newest, size = newest[:0], 0
+	}
+	text, err := json.MarshalIndent(map[string]any{"format": "leat-archive-2", "parts": parts, "files": newest}, "", "  ")
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(dir.Path(layout.ManifestName), text, 0o600))
+	return dir
+}
+
+// The list that a Reader keeps up to date, and its groups, yield what a look at every entry does.
+func TestFilesForASearch(t *testing.T) {
+	t.Parallel()
+	random := dbtest.Random(t)
+	dir := syntheticArchive(t, 2*groupFiles-3, 0)
+	r := NewReader(dir, false)
+	m, err := layout.ReadManifest(dir)
+	require.NoError(t, err)
+	m.Folds = true
+	for round := range 8 {
+		require.NoError(t, r.Read(t.Context(), func(s *Snapshot) error {
+			for range 20 {
+				requireFilesFor(t, s, &m, random)
+			}
+			return nil
+		}))
+		m.Files = append(m.Files, syntheticEntry(len(m.Files), 1000, random))
+		f := &m.Files[random.IntN(len(m.Files))]
+		f.SHA256[0]++
+		f.Missing = [][2]domain.Position{{f.From, f.From + 1}}
+		f.Index = base64.StdEncoding.EncodeToString(f.Bind(&index.Keys{Named: index.Spans{{7, 7}}, Earliest: 3, Latest: 3}))
+		if round == 6 {
+			f.Index = "damaged"
+		}
+		require.NoError(t, m.Save(dir))
+	}
+}
+
+func requireFilesFor(t *testing.T, s *Snapshot, m *layout.Manifest, random *rand.Rand) {
+	t.Helper()
+	position := func() domain.Position { return domain.Position(random.Int64N(int64(s.Last) * 11 / 10)) }
+	id := []domain.Position{7, position()}[random.IntN(2)]
+	tests := []func(*index.Keys) bool{
+		func(k *index.Keys) bool { return index.HasAny(k.Named, id) },
+		index.MayMatch(time.Time{}, time.UnixMicro(int64(id)), nil, ""),
+		index.MayMatch(time.Time{}, time.Time{}, []domain.Kind{"message.altered"}, ""),
+		(*index.Keys).MayErase,
+	}
+	q := Search{Low: position() / 3, High: position(), backwards: random.IntN(2) == 0, May: tests[random.IntN(len(tests))]}
+	q.High = max(q.Low, q.High)
+	var (
+		want, got []domain.Digest
+		gaps      [][2]domain.Position
+	)
+	for _, f := range m.Files {
+		if k := f.Summary(); f.To >= q.Low && f.From <= q.High && (k == nil || q.May(k)) {
+			want = append(want, f.SHA256)
+		}
+		gaps = append(gaps, f.Missing...)
+	}
+	if q.backwards {
+		slices.Reverse(want)
+	}
+	for f := range s.filesFor(q) {
+		got = append(got, f.SHA256)
+	}
+	require.Equal(t, want, got)
+	require.Equal(t, gaps, s.Missing(1, s.Last))
+}
+
+// BenchmarkManifest compares an archive of ten years with a young one. A lookup goes through the summaries as a trace does, and a
+// run does to the manifest what the archiver does for one file. Neither reads events, which would cost the same in both.
+//
+//	go test ./eventstore/archive/internal/lookup -run '^$' -bench Manifest -benchtime 50x
+func BenchmarkManifest(b *testing.B) {
+	for _, entries := range []int{100, 120_000} {
+		b.Run(strconv.Itoa(entries), func(b *testing.B) {
+			dir := syntheticArchive(b, entries, 1000)
+			before := liveHeap()
+			r := NewReader(dir, false)
+			r.KeepSpare()
+			began := time.Now()
+			l, err := r.Listing(b.Context())
+			require.NoError(b, err)
+			m := l.Manifest()
+			lookUp(b, r)
+			loaded, heap := time.Since(began), liveHeap()-before
+			b.Run("lookup", func(b *testing.B) {
+				for b.Loop() {
+					lookUp(b, r)
+				}
+				b.ReportMetric(heap/1e6, "MB-heap")
+				b.ReportMetric(loaded.Seconds(), "s-to-load")
+			})
+			b.Run("run", func(b *testing.B) {
+				for random := rand.New(rand.NewPCG(3, 4)); b.Loop(); {
+					for range 2 {
+						m, err = m.Refresh(dir)
+						require.NoError(b, err)
+					}
+					m.Folds = true
+					m.Files = append(m.Files, syntheticEntry(len(m.Files), 1000, random))
+					require.NoError(b, m.SaveEnd(dir))
+					m.Erased = m.Last()
+					require.NoError(b, m.SaveEnd(dir))
+					lookUp(b, r)
+				}
+			})
+		})
+	}
+}
+
+func lookUp(b *testing.B, r *Reader) {
+	b.Helper()
+	require.NoError(b, r.Read(b.Context(), func(s *Snapshot) error {
+		const id domain.MessageID = 5000
+		found := 0
+		for _, may := range []func(*index.Keys) bool{
+			func(k *index.Keys) bool { return index.HasAny(k.Named, id) },
+			func(k *index.Keys) bool { return index.HasAny(k.Causes, id) },
+			func(k *index.Keys) bool { return index.HasAny(k.Settings, index.ChannelKey("queue-1")) },
+		} {
+			for range s.filesFor(Search{High: s.Last, May: may}) {
+				found++
+			}
+		}
+		require.Equal(b, 2, found)
+		require.Empty(b, s.Missing(1, s.Last))
+		return nil
+	}))
+}
+
+func liveHeap() float64 {
+	var stats runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&stats)
+	return float64(stats.HeapAlloc)
+}
