@@ -31,11 +31,20 @@ type Listing struct {
 // NewRepairableListing returns an empty listing whose later versions can write a part again after it is lost.
 func NewRepairableListing() *Listing { return &Listing{spare: new(spare)} }
 
+// smallManifestBytes is the size up to which downloading manifest.json costs about as much as asking whether it has changed.
+const smallManifestBytes = 64 << 10
+
 // Refresh returns the current version, which is l itself if nothing has changed. It reads only the parts that l lacks.
 func (l *Listing) Refresh(dir storage.Store) (*Listing, error) {
-	var before []byte
+	var (
+		before []byte
+		known  storage.Version
+	)
+	if len(l.text) > smallManifestBytes {
+		known = l.version
+	}
 	for {
-		text, version, err := dir.Load(ManifestName, l.version)
+		text, version, err := dir.Load(ManifestName, known)
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			return &Listing{spare: l.spare}, nil

@@ -150,7 +150,17 @@ func (b *s3Store) ReadFile(name string) ([]byte, error) {
 }
 
 func (b *s3Store) Load(name string, known Version) ([]byte, Version, error) {
-	o := &object{bucket: b, name: name, size: UnknownSize, unless: known}
+	if known != "" { // not all servers answer If-None-Match on a read as S3 does, but all serve ranges
+		first := &object{bucket: b, name: name, size: 1}
+		_, err := io.ReadAll(first)
+		_ = first.Close()
+		if err != nil {
+			return nil, "", err
+		} else if first.version == known {
+			return nil, known, ErrUnchanged
+		}
+	}
+	o := &object{bucket: b, name: name, size: UnknownSize}
 	defer o.Close()
 	data, err := io.ReadAll(o)
 	return data, o.version, err

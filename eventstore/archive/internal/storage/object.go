@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net/http"
 	"time"
 
 	"github.com/minio/minio-go/v7"
@@ -23,7 +22,6 @@ type object struct {
 	size   int64 // the object's size; UnknownSize until the first response
 	offset int64 // offset of the next Read
 
-	unless  Version // if the object has this version, Read returns ErrUnchanged
 	version Version
 	age     time.Duration // the object's age when the response was sent, by the server's clock
 
@@ -36,9 +34,7 @@ func (o *object) Size() int64 { return o.size }
 func (o *object) Read(p []byte) (n int, err error) {
 	for range maxEmptyRetries {
 		if o.body == nil && o.offset != o.size {
-			if err := o.requestRemainingBytes(); minio.ToErrorResponse(err).StatusCode == http.StatusNotModified {
-				return 0, ErrUnchanged
-			} else if err != nil {
+			if err := o.requestRemainingBytes(); err != nil {
 				return 0, o.bucket.wrapError("read", o.name, err)
 			}
 		}
@@ -72,10 +68,6 @@ func (o *object) requestRemainingBytes() error {
 	var options minio.GetObjectOptions
 	if o.size != UnknownSize {
 		if err := options.SetRange(o.offset, o.size-1); err != nil {
-			return err
-		}
-	} else if o.unless != "" {
-		if err := options.SetMatchETagExcept(string(o.unless)); err != nil {
 			return err
 		}
 	}
