@@ -52,6 +52,9 @@ func (b *broker) maintenanceTasks(config Config) []task {
 	}
 	if b.archiver != nil {
 		tasks = append(tasks, task{"archive", b.archiver.pollInterval, b.archiver.run})
+		tasks = append(tasks, task{"archive filters", b.archiver.pollInterval, func(ctx context.Context) error {
+			return opaqueArchiveError(b.archiver.follower.Merge(ctx))
+		}})
 	}
 	if config.Retention > 0 {
 		tasks = append(tasks, task{"retention", time.Minute, func(ctx context.Context) error {

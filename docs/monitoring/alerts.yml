@@ -217,7 +217,7 @@ groups:
           summary: Retention has waited {{ $value | humanizeDuration }} for the archive {{ $labels.location }}. Run leat archive, or give the archive up with leat archive --forget {{ $labels.archive }}.
 
       - alert: LeatTaskFails
-        expr: time() - leat_task_last_success_timestamp_seconds{task!="archive"} > 600
+        expr: time() - leat_task_last_success_timestamp_seconds{task!~"archive.*"} > 600
         labels: {severity: warning}
         annotations:
           summary: The maintenance task {{ $labels.task }} of {{ $labels.instance }} has not succeeded for {{ $value | humanizeDuration }}.

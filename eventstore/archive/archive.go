@@ -1,13 +1,11 @@
 package archive
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 
 	"leat/eventstore/archive/internal/erase"
-	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/writer"
@@ -34,6 +32,7 @@ func manifestOf(m *layout.Manifest) Manifest {
 	files := make([]File, len(whole))
 	for i := range files {
 		files[i] = File(whole[i])
+		files[i].Filter = "" // an erasure has to destroy the key, so it must not reach the output of a command
 	}
 	return Manifest{Format: m.Format, Files: files, Erased: m.Erased, Erasing: m.Erasing, ID: m.ID}
 }
@@ -139,18 +138,6 @@ func archiveLogWhile(ctx context.Context, m *layout.Manifest, from Source, dir s
 	return added + more, err
 }
 
-// AddIndexes builds an index for each archive file whose index is missing, invalid or from an earlier release. It
-// returns the manifest and the number of files indexed, and calls progress after each file. It needs no broker.
-func AddIndexes(ctx context.Context, location string, progress func(done, end domain.Position)) (all Manifest, added int, err error) {
-	err = (&ownerGuard{mustExist: true}).withLockedArchive(ctx, location, func(dir storage.Store, m *layout.Manifest) error {
-		var damage layout.DamageList
-		added, err = m.AddIndexes(ctx, dir, (*index.Keys).ListsKinds, &damage, progress)
-		all = manifestOf(m)
-		return cmp.Or(err, damage.Err())
-	})
-	return all, added, err
-}
-
 // ErrUnavailable marks the errors of a request to a bucket, apart from a missing file.
 var ErrUnavailable = storage.ErrUnavailable
 
@@ -179,7 +166,7 @@ func Repair(ctx context.Context, from Source, location string) (all Manifest, re
 		if err != nil {
 			return err
 		}
-		if repaired, err = m.AddIndexes(ctx, dir, (*index.Keys).Detailed, lost, func(_, _ domain.Position) {}); err != nil {
+		if repaired, err = repairIndexes(ctx, dir, m, lost); err != nil {
 			return err
 		}
 		for i, name := range names {

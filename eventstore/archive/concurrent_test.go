@@ -74,5 +74,5 @@ func TestAFailedFileLeavesNoLaterOnes(t *testing.T) {
 	names, err := filepath.Glob(filepath.Join(dir, "*events-*"))
 	require.NoError(t, err)
 	first := filepath.Join(dir, m.Files[0].Name)
-	require.Equal(t, []string{first, first + ".index"}, names)
+	require.Equal(t, []string{first, first + ".filter", first + ".index"}, names)
 }

@@ -9,6 +9,7 @@ import (
 
 	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/erase"
+	"leat/eventstore/archive/internal/filter"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/lookup"
@@ -138,6 +139,9 @@ func EditIndexes(ctx context.Context, location string, inFile, inManifest func(*
 			}
 		}
 		f.Index = base64.StdEncoding.EncodeToString(f.Bind(edited[1].Summary()))
+		if edited[1].Summary().Version != index.CurrentVersion {
+			f.Filter = ""
+		}
 		if err := os.WriteFile(dir.Path(f.IndexName()), f.Bind(edited[0]), 0o600); err != nil {
 			return err
 		}
@@ -149,8 +153,12 @@ func EditIndexes(ctx context.Context, location string, inFile, inManifest func(*
 // log's hash chain.
 func VerifyIndexes(ctx context.Context, location string) error {
 	dir, m, _, err := layout.OpenDamaged(ctx, location)
+	var filters []domain.Digest
+	if err == nil {
+		filters, err = filter.Digests(ctx, dir, m.Filtered())
+	}
 	for i := 0; err == nil && i < len(m.Files); i++ {
-		_, err = verify.Index(&m.Files[i], dir)
+		_, err = verify.Index(&m.Files[i], dir, filters[i])
 	}
 	return err
 }

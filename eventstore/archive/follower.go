@@ -20,7 +20,7 @@ import (
 )
 
 // Follower archives a log continuously, as leat serve --archive does. The Followers of several brokers take turns by the
-// archive's lock. Unlike Write, a run reads and writes only what is new. Only Check is safe for concurrent use.
+// archive's lock. Unlike Write, a run reads and writes only what is new. Only Check and Merge are safe for concurrent use.
 type Follower struct {
 	pool             *pgxpool.Pool
 	source           ErasingSource
@@ -33,6 +33,7 @@ type Follower struct {
 	lastRunSucceeded bool            // the last run succeeded
 	guard            ownerGuard
 	checker          integrityChecker
+	merger           merger
 }
 
 // Locate returns the normal form of an archive's location. It checks the settings of a bucket, but makes no request.
@@ -100,6 +101,8 @@ update leat.archiver set failure = $2 where location = $1 and failure <> $2`
 // Run repairs damaged files, archives what is new, applies the erasures, and checks the files for which retention waits. It
 // does nothing while the archive has another writer, and fails if it belongs to another database.
 func (f *Follower) Run(ctx context.Context) error {
+	f.merger.turn.Lock()
+	defer f.merger.turn.Unlock()
 	dir := f.dir.With(ctx)
 	err := f.checkOwnerAndRegister(ctx, dir)
 	if err == nil {
@@ -211,6 +214,7 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 	_, err = f.pool.Exec(ctx, finishRunSQL, dir.String(), m.Last(), len(m.Files), m.Erased)
 	f.lastRunSucceeded = err == nil
 	f.guard.matchedFingerprint = m.Fingerprint()
+	f.planMerges()
 	return eventstore.FromPg(err)
 }
 

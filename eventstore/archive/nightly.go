@@ -54,7 +54,9 @@ func Run(ctx context.Context, log NightlyLog, location string, format Format, pr
 		return Ran{}, err
 	}
 	guard := &ownerGuard{source: log}
+	var saved *layout.Manifest
 	err = guard.withLockedArchive(ctx, location, func(dir storage.Store, m *layout.Manifest) (err error) {
+		saved = m
 		defer func() { n.Manifest = manifestOf(m) }()
 		if err := n.begin(ctx, m, dir); err != nil {
 			return err
@@ -68,6 +70,9 @@ func Run(ctx context.Context, log NightlyLog, location string, format Format, pr
 		}
 		return errors.Join(err, n.finish(ctx, m, dir, guard.sparedFile))
 	})
+	if err == nil {
+		err = mergeFilters(ctx, location, saved)
+	}
 	n.Manifest.HoldsRetention = n.id != ""
 	return n.Ran, err
 }

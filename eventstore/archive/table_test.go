@@ -182,7 +182,7 @@ func TestArchiveHasOneWriter(t *testing.T) {
 	}
 	// The foreign file stays: its range starts in the middle of another file, so it cannot be an archiver's leftover.
 	written := fmt.Sprintf("events-%019d-%019d.ndjson.zst", 1, len(l))
-	require.Equal(t, []string{written, written + ".index", foreign, "events.txt", "manifest.json", "mine.tmp"}, names)
+	require.Equal(t, []string{written, written + ".filter", written + ".index", foreign, "events.txt", "manifest.json", "mine.tmp"}, names)
 	got, err := read(t, dir)
 	require.NoError(t, err)
 	equalLogs(t, l, got)

@@ -378,7 +378,7 @@ func damagedArchive(s *State) []finding {
 
 func overdueTasks(s *State) (found []finding) {
 	for _, t := range s.Tasks {
-		if d := time.Since(t.SucceededAt); d > taskOverdueThreshold && t.Name != "archive" {
+		if d := time.Since(t.SucceededAt); d > taskOverdueThreshold && !strings.HasPrefix(t.Name, "archive") {
 			found = append(found, finding{
 				map[string]string{"task": t.Name}, d.Seconds(), fmt.Sprintf("the maintenance task %s has not succeeded for %s", t.Name, formatDuration(d)), shellCommand("status"),
 			})

@@ -220,7 +220,7 @@ var Rules = []Rule{
 	},
 	{
 		Name:    "LeatTaskFails", // excludes the archiver, which may run for hours and has its own rules
-		Expr:    fmt.Sprintf(`time() - leat_task_last_success_timestamp_seconds{task!="archive"} > %.0f`, taskOverdueThreshold.Seconds()),
+		Expr:    fmt.Sprintf(`time() - leat_task_last_success_timestamp_seconds{task!~"archive.*"} > %.0f`, taskOverdueThreshold.Seconds()),
 		Summary: "The maintenance task {{ $labels.task }} of {{ $labels.instance }} has not succeeded for {{ $value | humanizeDuration }}.",
 		title:   "Maintenance tasks fail", doctorCheck: "tasks", find: overdueTasks,
 	},

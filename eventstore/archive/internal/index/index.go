@@ -4,9 +4,6 @@ package index
 import (
 	"cmp"
 	"hash/crc32"
-	"hash/fnv"
-	"maps"
-	"math/bits"
 	"slices"
 	"strings"
 	"time"
@@ -14,19 +11,20 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/archive/internal/filter"
 	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 )
 
 // Index says which parts of a file a lookup has to read. It has positions, ids, times, the names of channels, and filters
-// of routing keys. An erasure replaces it together with its file.
+// of terms. An erasure replaces it together with its file.
 type Index struct {
 	Tail     int64         `json:"tail"` // offset of the file's trailer, which contains its nonce
 	Chunks   []codec.Chunk `json:"chunks"`
 	Blocks   []Block       `json:"blocks"`
 	Channels []string      `json:"channels"`
-	Terms    Filter        `json:"terms,omitempty"` // Bloom filter of the whole file, for its summary in the manifest
+	Terms    Filter        `json:"terms,omitempty"` // in version 1: Bloom filter of the whole file, for its summary in the manifest
 }
 
 // Detailed reports whether the index has the optional lookup fields (see the details type), which indexes from older
@@ -46,44 +44,6 @@ type Block struct {
 	Events int64           `json:"events"`
 	First  domain.Position `json:"first"`
 	Last   domain.Position `json:"last"`
-}
-
-// AddBlocks divides a chunk's events into index blocks. It also collects their terms (hashed routing keys and cause
-// IDs) in ofFile, until there are too many for a file-level Bloom filter.
-func (x *Index) AddBlocks(n int, events codec.ChunkReader, channels map[string]bool, ofFile map[Term]bool) error {
-	b := Block{Chunk: n}
-	size := 0
-	terms := map[Term]bool{}
-	for {
-		e, err := events.Next()
-		if err != nil {
-			return err
-		}
-		if e != nil {
-			b.Events++
-			if b.Events == 1 {
-				b.First = e.Position
-			}
-			b.Last = e.Position
-			channels[e.Channel] = true
-			size += eventdata.Weight(e)
-			b.add(e, terms)
-		}
-		if b.Events > 0 && (e == nil || size >= codec.BlockBytes) {
-			b.limitSpans(maxSpansPerBlock)
-			b.Terms = NewFilter(terms, BlockFilterBits, b.Earliest)
-			if len(ofFile) <= FileFilterTerms {
-				maps.Copy(ofFile, terms)
-			}
-			clear(terms)
-			x.Blocks = append(x.Blocks, b)
-			b = Block{Chunk: n, Skip: b.Skip + b.Events}
-			size = 0
-		}
-		if e == nil {
-			return nil
-		}
-	}
 }
 
 // Summary merges the search keys of all blocks into those of the whole file.
@@ -114,7 +74,7 @@ type Keys struct {
 // missing, so access them only through the methods of the keys type.
 type Details struct {
 	Version  int    `json:"version,omitzero"`
-	Terms    Filter `json:"terms,omitempty"`   // Bloom filter of routing keys and cause IDs
+	Terms    Filter `json:"terms,omitempty"`   // Bloom filter of a block; in version 1 also of a small file
 	Origins  Spans  `json:"origins,omitempty"` // messages that were copied or corrected, or that a schedule has published
 	Forks    Spans  `json:"forks,omitempty"`   // name hashes of the streams that were forked in the middle of a message
 	Streams  Spans  `json:"streams,omitempty"` // name hashes of the streams whose offsets or producers the events refer to
@@ -127,13 +87,23 @@ type Details struct {
 	Kinds []domain.Kind `json:"kinds,omitempty"`
 }
 
-// detailsVersion is the version of the optional index fields in the details struct. Increment it whenever their
-// computation changes, because verification recomputes and compares them.
-const detailsVersion = 1
+// The versions of Details. Add one whenever their computation changes, because verification recomputes and compares them. A
+// release ignores the details of a version that it does not know.
+const (
+	KeysVersion    = 1 // the filters have routing keys and causes
+	CurrentVersion = 2 // the filters have all terms, and package filter has that of the whole file
+)
 
-// Detailed reports whether the optional index fields in details are of the current version, so that lookups can rely on
+// Detailed reports whether the optional index fields in details are of a known version, so that lookups can rely on
 // them.
-func (k *Keys) Detailed() bool { return k.Version == detailsVersion }
+func (k *Keys) Detailed() bool { return k.Version == KeysVersion || k.Version == CurrentVersion }
+
+// MayHave reports whether an event may meet a query. For a whole file, ask a filter.Probe too.
+func (k *Keys) MayHave(q filter.Query) bool {
+	return !slices.ContainsFunc(q, func(c filter.Clause) bool {
+		return (c.OfKeys || k.Version == CurrentVersion) && !k.MayHaveTerm(c.Terms)
+	})
+}
 
 // MayHaveTerm reports whether the events may have any of the routing keys or causes.
 func (k *Keys) MayHaveTerm(terms []Term) bool {
@@ -210,10 +180,9 @@ func ChannelKeys(names []string) []int64 {
 	return hashes
 }
 
-// add adds an event to the summary, and its hashed routing keys and causes to terms, from which the caller builds the
-// Bloom filter.
-func (k *Keys) add(e *wire.Event, terms map[Term]bool) {
-	k.addDetails(e, terms)
+// add adds an event to the summary, and appends the terms of its routing keys and causes.
+func (k *Keys) add(e *wire.Event, terms []Term) []Term {
+	terms = k.addDetails(e, terms)
 	k.addTimes(e.At.UnixMicro(), e.At.UnixMicro())
 	for _, id := range e.Messages {
 		k.Named.add(int64(id), int64(id))
@@ -223,7 +192,7 @@ func (k *Keys) add(e *wire.Event, terms map[Term]bool) {
 	}
 	for _, id := range eventdata.CausesOf(e) {
 		k.Causes.add(int64(id), int64(id))
-		terms[CauseTerm(id)] = true
+		terms = append(terms, filter.CauseTerm(id))
 	}
 	channel := ChannelKey(e.Channel)
 	switch domain.Kind(e.Kind) {
@@ -239,17 +208,17 @@ func (k *Keys) add(e *wire.Event, terms map[Term]bool) {
 		}
 	default:
 	}
+	return terms
 }
 
-func (d *Details) addDetails(e *wire.Event, terms map[Term]bool) {
+func (d *Details) addDetails(e *wire.Event, terms []Term) []Term {
 	t := erasure.TracesOf(e)
-	d.Version = detailsVersion
 	d.Topics |= t.Topics
 	d.addKind(domain.Kind(eventdata.CurrentKind(e)))
 	d.Erasures = d.Erasures || e.Kind == string(eventstore.MessageErased)
 	d.Blanks = d.Blanks || eventdata.IsBlank(e)
 	for _, key := range t.Keys {
-		terms[KeyTerm(key)] = true
+		terms = append(terms, filter.TextTerm(key))
 	}
 	for _, name := range t.Streams {
 		d.Streams.add(ChannelKey(name), ChannelKey(name))
@@ -263,6 +232,7 @@ func (d *Details) addDetails(e *wire.Event, terms map[Term]bool) {
 	if fork := eventdata.CutBy(e); fork != nil {
 		d.Forks.add(ChannelKey(fork.Source), ChannelKey(fork.Source))
 	}
+	return terms
 }
 
 func (d *Details) addKind(kind domain.Kind) {
@@ -347,15 +317,11 @@ func HasAny[T ~int64](s Spans, numbers ...T) bool {
 	})
 }
 
-// Term is the hash of something that a filter can hold: a routing key, or the id of a cause.
-type Term uint64
+// Term is the hash of something that a filter can hold.
+type Term = filter.Term
 
 // KeyTerm returns the term of a routing key.
-func KeyTerm(key string) Term {
-	sum := fnv.New64a()
-	sum.Write([]byte(key))
-	return Term(splitMix64(sum.Sum64()))
-}
+func KeyTerm(key string) Term { return filter.TextTerm(key) }
 
 // KeyTerms returns the terms of routing keys.
 func KeyTerms(keys ...string) []Term {
@@ -367,33 +333,18 @@ func KeyTerms(keys ...string) []Term {
 }
 
 // CauseTerm returns the term of a cause.
-func CauseTerm(id domain.MessageID) Term { return Term(splitMix64(uint64(id))) }
-
-// splitMix64 is the finalizer of SplitMix64.
-func splitMix64(n uint64) uint64 {
-	n = (n ^ n>>30) * 0xbf58476d1ce4e5b9
-	n = (n ^ n>>27) * 0x94d049bb133111eb
-	return n ^ n>>31
-}
-
-// Bloom filter sizes. A whole file's filter is stored in the manifest, which every reader loads. So it is coarse, and
-// is omitted for a file with many terms.
-const (
-	BlockFilterBits = 20 // bits per term: 1 false positive in 15,000
-	FileFilterBits  = 10 // bits per term: 1 false positive in 120
-	FileFilterTerms = 2048
-)
+func CauseTerm(id domain.MessageID) Term { return filter.CauseTerm(id) }
 
 // Filter is a Bloom filter. Its first byte is the number of probes. An empty one may have any term.
 //
 // Each filter has a seed of its own. Otherwise files with the same keys would all have the same false positives.
 type Filter []byte
 
-// NewFilter returns a Bloom filter of terms.
-func NewFilter(terms map[Term]bool, bitsEach int, seed int64) Filter {
+// NewFilter returns a Bloom filter of distinct terms.
+func NewFilter(terms []Term, bitsEach int, seed int64) Filter {
 	f := make(Filter, 2+len(terms)*bitsEach/8)
 	f[0] = byte(bitsEach * 7 / 10) // the optimal number of Bloom filter probes is bits per term times ln 2 (about 7/10)
-	for t := range terms {
+	for _, t := range terms {
 		for probe := range f[0] {
 			at, bit := f.bitPosition(t, seed, probe)
 			f[at] |= bit
@@ -402,9 +353,8 @@ func NewFilter(terms map[Term]bool, bitsEach int, seed int64) Filter {
 	return f
 }
 
-func (f Filter) bitPosition(t Term, seed int64, probe byte) (at uint64, bit byte) {
-	const gamma = 0x9e3779b97f4a7c15
-	n, _ := bits.Mul64(splitMix64(uint64(t)+uint64(seed)+gamma*uint64(probe)), 8*uint64(len(f)-1))
+func (f Filter) bitPosition(t Term, seed int64, probe byte) (at int, bit byte) {
+	n := t.Bit(uint64(seed), int(probe), 8*(len(f)-1))
 	return 1 + n/8, 1 << (n % 8)
 }
 

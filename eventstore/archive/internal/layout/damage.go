@@ -5,12 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/domain"
@@ -171,8 +169,7 @@ func (p Part) Inspect(ctx context.Context, dir storage.Store) (damage, err error
 // classifyReadError classifies a read failure. It returns it as damage if the file is missing or corrupt, and as err if the
 // storage is inaccessible or the context has ended.
 func classifyReadError(ctx context.Context, failure error) (damage, err error) {
-	errno, failed := errors.AsType[syscall.Errno](failure)
-	if ctx.Err() != nil || errors.Is(failure, storage.ErrUnavailable) || failed && !errors.Is(errno, fs.ErrNotExist) && errno != syscall.EIO {
+	if ctx.Err() != nil || storage.IsOutage(failure) {
 		return nil, cmp.Or(ctx.Err(), failure)
 	}
 	return failure, nil

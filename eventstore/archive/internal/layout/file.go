@@ -180,7 +180,11 @@ func (f *File) Pack(dir storage.Store, events int64, lines func(io.Writer) error
 				return err
 			}
 		}
-		return f.writeIndex(dir, file)
+		indexes, err := f.BuildIndexes(file)
+		if err != nil {
+			return err
+		}
+		return f.SaveIndexes(dir, indexes)
 	})
 }
 

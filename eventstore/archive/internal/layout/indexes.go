@@ -2,14 +2,11 @@ package layout
 
 import (
 	"bytes"
-	"cmp"
-	"context"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"slices"
 	"sync"
@@ -17,9 +14,9 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"leat/eventstore/archive/internal/codec"
+	"leat/eventstore/archive/internal/filter"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/storage"
-	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 )
 
@@ -37,59 +34,86 @@ func chunkSum(tail []byte, data io.Reader) ([]byte, error) {
 }
 
 // BuildIndex builds the index of a file that the caller has verified.
-func (f *File) BuildIndex(file io.ReaderAt) (x *index.Index, err error) {
-	x = &index.Index{}
-	if x.Chunks, x.Tail, err = codec.Of(f.Format).Chunks(file, f.Size); err != nil {
-		return nil, err
+func (f *File) BuildIndex(file io.ReaderAt) (*index.Index, error) {
+	x, _, err := f.BuildIndexVersion(file, index.CurrentVersion)
+	return x, err
+}
+
+// BuildIndexVersion is BuildIndex for a version of index.Details. It also returns the terms of the file.
+func (f *File) BuildIndexVersion(file io.ReaderAt, version int) (_ *index.Index, terms []filter.Term, err error) {
+	b := index.NewBuilder(version)
+	if b.Chunks, b.Tail, err = codec.Of(f.Format).Chunks(file, f.Size); err != nil {
+		return nil, nil, err
 	}
-	tail, err := io.ReadAll(io.NewSectionReader(file, x.Tail, f.Size-x.Tail))
+	tail, err := io.ReadAll(io.NewSectionReader(file, b.Tail, f.Size-b.Tail))
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	channels := map[string]bool{}
-	terms := map[index.Term]bool{}
-	for i := range x.Chunks {
-		c := &x.Chunks[i]
+	for i := range b.Chunks {
+		c := &b.Chunks[i]
 		if c.Sum, err = chunkSum(tail, io.NewSectionReader(file, c.Offset, c.Size)); err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		events, err := codec.Of(f.Format).Open(file, f.Size, i, c)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
-		err = x.AddBlocks(i, events, channels, terms)
+		err = b.AddChunk(i, events)
 		events.Close()
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 	}
 	var events int64
-	for i := range x.Blocks {
-		events += x.Blocks[i].Events
+	for i := range b.Blocks {
+		events += b.Blocks[i].Events
 	}
 	if events != f.Events {
-		return nil, fmt.Errorf("it has %d events, and the manifest says %d", events, f.Events)
+		return nil, nil, fmt.Errorf("it has %d events, and the manifest says %d", events, f.Events)
 	}
-	if len(terms) <= index.FileFilterTerms {
-		x.Terms = index.NewFilter(terms, index.FileFilterBits, x.Summary().Earliest)
-	}
-	delete(channels, "")
-	x.Channels = slices.Sorted(maps.Keys(channels))
-	return x, nil
+	x, terms := b.Finish()
+	return x, terms, nil
 }
 
 // IndexName returns the name of the file's index.
 func (f *File) IndexName() string { return f.Name + indexExtension }
 
-// writeIndex indexes a verified file, and stores a summary of the index in the file's manifest entry.
-func (f *File) writeIndex(dir storage.Store, file io.ReaderAt) error {
-	x, err := f.BuildIndex(file)
+// Filtered returns what package filter needs of the file.
+func (f *File) Filtered() filter.File {
+	return filter.File{Name: f.Name, SHA256: f.SHA256, Filter: f.Filter}
+}
+
+// Filtered returns what package filter needs of the files.
+func (m *Manifest) Filtered() filter.Files {
+	return filter.Files{Len: len(m.Files), At: func(i int) filter.File { return m.Files[i].Filtered() }}
+}
+
+// Indexes holds the index of a file, its summary and its filter, before they are stored.
+type Indexes struct {
+	index, summary []byte
+	filter         *filter.Filter
+}
+
+// Size returns their size in bytes.
+func (x *Indexes) Size() int { return len(x.index) + len(x.summary) + x.filter.Size() }
+
+// BuildIndexes indexes a file that the caller has verified.
+func (f *File) BuildIndexes(file io.ReaderAt) (*Indexes, error) {
+	x, terms, err := f.BuildIndexVersion(file, index.CurrentVersion)
 	if err != nil {
-		return fmt.Errorf("index %s: %w", f.Name, err)
+		return nil, fmt.Errorf("index %s: %w", f.Name, err)
 	}
-	f.Index = base64.StdEncoding.EncodeToString(f.Bind(x.Summary()))
+	return &Indexes{index: f.Bind(x), summary: f.Bind(x.Summary()), filter: filter.New(terms)}, nil
+}
+
+// SaveIndexes stores the index and the filter beside the file, and puts the summary and the filter's key into its entry.
+func (f *File) SaveIndexes(dir storage.Store, x *Indexes) (err error) {
+	f.Index = base64.StdEncoding.EncodeToString(x.summary)
+	if f.Filter, err = x.filter.Save(dir, f.Filtered()); err != nil {
+		return err
+	}
 	return dir.Write(f.IndexName(), func(to *os.File) error {
-		_, err := to.Write(f.Bind(x))
+		_, err := to.Write(x.index)
 		return err
 	})
 }
@@ -146,31 +170,4 @@ func (f *File) decodeIndexData(data []byte, v any) bool {
 func (f *File) indexChecksum(packed []byte) []byte {
 	sum := sha256.Sum256(slices.Concat([]byte(indexFormat), f.SHA256[:], packed))
 	return sum[:checksumBytes]
-}
-
-// AddIndexes is AddIndexes for a locked archive. It replaces the indexes and summaries that lack the fields which
-// suffices asks for, and adds the files that it cannot read to a list.
-func (m *Manifest) AddIndexes(
-	ctx context.Context, dir storage.Store, suffices func(*index.Keys) bool, damage *DamageList, progress func(done, end domain.Position),
-) (added int, err error) {
-	for i := range m.Files {
-		f := &m.Files[i]
-		x, err := f.ReadIndex(dir)
-		switch summary := f.ReadSummary(); {
-		case err != nil || ctx.Err() != nil:
-			return added, cmp.Or(err, ctx.Err())
-		case x == nil || len(x.Blocks) > 0 && !suffices(&x.Blocks[0].Keys):
-			if err = f.WithVerified(dir, func(file io.ReaderAt) error { return f.writeIndex(dir, file) }); err == nil {
-				added++
-			}
-		case summary == nil || suffices(summary) != suffices(x.Summary()): // an older release dropped the summary from the manifest, or a run was interrupted
-			f.Index = base64.StdEncoding.EncodeToString(f.Bind(x.Summary()))
-			added++
-		}
-		if err := damage.Absorb(ctx, err); err != nil {
-			return added, err
-		}
-		progress(f.To, m.Last())
-	}
-	return added, m.Save(dir)
 }

@@ -13,6 +13,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/codec"
+	"leat/eventstore/archive/internal/filter"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/domain"
 )
@@ -79,6 +80,8 @@ type File struct {
 	// A summary of the .index sidecar file, which lets a lookup skip both the index and the events. Set only until the entry is
 	// saved: ReadSummary returns it in any case.
 	Index string `json:"index,omitempty"`
+	// The key of the file's filter, and its place in an index (see package filter). Releases before 1.16.0 drop it.
+	Filter string `json:"filter,omitempty"`
 	// In a bucket: a random name of the run that has written the file. It is part of the file's name, so no two runs ever
 	// write the same object.
 	Writer string `json:"writer,omitempty"`
@@ -196,7 +199,7 @@ func (f *File) Remove(dir storage.Store) error {
 }
 
 // sidecarExtensions lists the extensions of an event file's sidecar files, which share its base name.
-var sidecarExtensions = []string{treeExtension, indexExtension}
+var sidecarExtensions = []string{treeExtension, indexExtension, filter.Extension}
 
 // The format of File.Writer, the ID of the run that wrote a file.
 const (
@@ -230,6 +233,7 @@ func (m *Manifest) Leftovers(sizes map[string]int64) (left []string) {
 	starts := map[domain.Position]bool{}
 	for _, f := range m.Files {
 		listed[f.Name] = true
+		listed[f.Filtered().IndexName()] = true
 		starts[f.From] = true
 	}
 	for _, p := range m.Parts {
@@ -241,12 +245,15 @@ func (m *Manifest) Leftovers(sizes map[string]int64) (left []string) {
 			owner = strings.TrimSuffix(owner, extension)
 		}
 		if listed[owner] {
+			if strings.HasSuffix(name, filter.Extension) && !listed[name] { // a merge has copied it
+				left = append(left, name)
+			}
 			continue
 		}
 		// An unlisted file that starts at the same position as a listed one is a leftover: its writer stopped before
 		// listing or removing it.
 		f, finished := ParseName(owner)
-		if finished && (f.From > m.Last() || f.Writer != "" || starts[f.From]) || IsTemporary(name) || IsPart(name) {
+		if finished && (f.From > m.Last() || f.Writer != "" || starts[f.From]) || IsTemporary(name) || IsPart(name) || filter.IsAbandoned(name) {
 			left = append(left, name)
 		}
 	}

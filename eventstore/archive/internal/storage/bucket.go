@@ -149,6 +149,10 @@ func (b *s3Store) ReadFile(name string) ([]byte, error) {
 	return data, err
 }
 
+func (b *s3Store) ReadRange(name string, offset, size int64) ([]byte, error) {
+	return readRange(b, name, offset, size)
+}
+
 func (b *s3Store) Load(name string, known Version) ([]byte, Version, error) {
 	if known != "" { // not all servers answer If-None-Match on a read as S3 does, but all serve ranges
 		first := &object{bucket: b, name: name, size: 1}

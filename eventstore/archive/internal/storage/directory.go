@@ -33,6 +33,10 @@ func (d dirStore) Open(name string, _ int64) (File, error) {
 
 func (d dirStore) ReadFile(name string) ([]byte, error) { return os.ReadFile(d.Path(name)) }
 
+func (d dirStore) ReadRange(name string, offset, size int64) ([]byte, error) {
+	return readRange(d, name, offset, size)
+}
+
 func (d dirStore) Load(name string, _ Version) ([]byte, Version, error) {
 	data, err := d.ReadFile(name)
 	return data, "", err

@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 
 	"leat/eventstore/safefile"
 )
@@ -28,6 +30,8 @@ type Store interface {
 	Open(name string, size int64) (File, error)
 	// ReadFile returns a whole file.
 	ReadFile(name string) ([]byte, error)
+	// ReadRange returns a part of a file, with one request. It fails if the file is shorter.
+	ReadRange(name string, offset, size int64) ([]byte, error)
 	// List returns the size of each file.
 	List() (map[string]int64, error)
 	// Write stores a file atomically. The write callback supplies the content by filling a temporary local file.
@@ -67,6 +71,26 @@ var (
 	ErrUnchanged   = errors.New("has not changed")
 	ErrChanged     = errors.New("was changed by another writer")
 )
+
+// IsOutage reports whether a read has failed because the store is inaccessible, and not because a file is missing or damaged.
+func IsOutage(err error) bool {
+	errno, failed := errors.AsType[syscall.Errno](err)
+	return errors.Is(err, ErrUnavailable) || failed && !errors.Is(errno, fs.ErrNotExist) && errno != syscall.EIO
+}
+
+// readRange implements ReadRange for a store whose Open makes no request if it is given a size.
+func readRange(s Store, name string, offset, size int64) ([]byte, error) {
+	file, err := s.Open(name, offset+size)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	data := make([]byte, size)
+	if _, err := io.ReadFull(io.NewSectionReader(file, offset, size), data); err != nil {
+		return nil, fmt.Errorf("read %s: %w", s.Path(name), err)
+	}
+	return data, nil
+}
 
 var schemePattern = regexp.MustCompile(`^([A-Za-z][A-Za-z0-9+.-]*)://(.*)$`)
 

@@ -9,14 +9,13 @@ import (
 	"encoding/json/v2"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"math"
 	"slices"
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/codec"
-	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/archive/internal/filter"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/domain"
@@ -47,7 +46,7 @@ type Verified struct {
 	UncheckedReceipts []string `json:"uncheckedReceipts,omitempty"`
 	// The number of message.erased events after the given checkpoint; nil if none was given.
 	ErasuresSince *int `json:"erasuresSinceCheckpoint,omitempty"`
-	// Files whose index is missing or damaged. That loses nothing, but makes lookups read the whole file.
+	// Files whose index or filter is missing or damaged. That loses nothing, but makes lookups slower.
 	Unindexed []string `json:"unindexed,omitempty"`
 	// The first and last positions of the ranges that a restore of this log had to go on without.
 	Missing [][2]domain.Position `json:"missing,omitempty"`
@@ -84,12 +83,16 @@ func Run(ctx context.Context, config Config) (Verified, error) {
 	if err != nil {
 		return Verified{}, err
 	}
+	filters, err := filter.Digests(ctx, dir, m.Filtered()) // first, because a broker may soon merge them
+	if err != nil {
+		return Verified{}, err
+	}
 	v := New(config, dir, &m, damage, func(int64) {})
 	err = v.Run(ctx)
 	for i := 0; err == nil && i < len(m.Files); i++ {
 		if f := &m.Files[i]; !damage.Has(f) {
 			var indexed bool
-			if indexed, err = Index(f, dir); !indexed && f.ClaimsIndex() {
+			if indexed, err = Index(f, dir, filters[i]); !indexed && f.ClaimsIndex() {
 				v.Result.Unindexed = append(v.Result.Unindexed, f.Name)
 			}
 		}
@@ -329,41 +332,4 @@ func checkJSONMembers(line []byte) error {
 		err = decoder.SkipValue()
 	}
 	return err
-}
-
-// Index builds the index of a file again, and compares it with what a reader would use. Anyone can give an index a
-// valid checksum, and a false one would hide events from traces and erasures. It reports whether the file has an
-// intact index.
-func Index(f *layout.File, dir storage.Store) (indexed bool, err error) {
-	stored, err := f.ReadIndex(dir)
-	summary := f.ReadSummary()
-	if err != nil || stored == nil && summary == nil {
-		return false, err
-	}
-	return stored != nil, f.WithVerified(dir, func(file io.ReaderAt) error {
-		built, err := f.BuildIndex(file)
-		if err != nil {
-			return fmt.Errorf("index %s: %w", f.Name, err)
-		}
-		same := func(a, b any) bool { return bytes.Equal(wire.MustAppend(nil, a), wire.MustAppend(nil, b)) }
-		whole := built.Summary()
-		if summary != nil && !summary.Detailed() {
-			whole.Details = index.Details{}
-			summary.Details = index.Details{}
-		}
-		if stored != nil && !slices.ContainsFunc(stored.Blocks, func(b index.Block) bool { return b.Detailed() }) {
-			stored.ForgetDetails()
-			built.ForgetDetails()
-		}
-		if summary != nil && !summary.ListsKinds() {
-			whole.Kinds = nil
-		}
-		if stored != nil && !stored.ListsKinds() {
-			built.ForgetKinds()
-		}
-		if stored != nil && !same(stored, built) || summary != nil && !same(summary, whole) {
-			return fmt.Errorf("the index of %s was changed, so erasures and traces can miss events: delete %s, and run leat archive --index", f.Name, f.IndexName())
-		}
-		return nil
-	})
 }
