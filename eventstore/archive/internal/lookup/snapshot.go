@@ -13,6 +13,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/archive/internal/filter"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
@@ -59,6 +60,7 @@ type Search struct {
 	Low, High domain.Position
 	backwards bool
 	May       func(*index.Keys) bool // whether a file or a block may have a wanted event
+	Probe     *filter.Probe          // a further condition, on the terms of the wanted events; may be nil
 }
 
 // Each visits the events in q's position range, skipping the files and blocks whose index summaries q.may rules out.
@@ -79,13 +81,17 @@ func Each(s *Snapshot, q Search, visit func(e *wire.Event) (more bool, err error
 
 // eachBlock visits the blocks that may match a search, without reading them.
 func (s *Snapshot) eachBlock(q Search, visit func(f *indexedFile, x *index.Index, n int) (more bool, err error)) error {
-	for f := range s.filesFor(q) {
+	files, err := s.candidates(q)
+	if err != nil {
+		return err
+	}
+	for f := range files {
 		x, err := s.loadIndex(f)
 		if err != nil {
 			return err
 		}
 		for n := range inOrder(x.Blocks, q.backwards) {
-			if b := &x.Blocks[n]; b.Last < q.Low || b.First > q.High || !q.May(&b.Keys) {
+			if b := &x.Blocks[n]; b.Last < q.Low || b.First > q.High || !q.May(&b.Keys) || !b.MayHave(q.Probe.Query()) {
 				continue
 			}
 			if more, err := visit(f, x, n); err != nil || !more {
