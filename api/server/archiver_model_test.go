@@ -45,6 +45,7 @@ func TestArchiveAgainstModel_Long(t *testing.T) {
 			_, _, err := m.commands.DeclareLink(t.Context(), "test", spec.LinkSpec{Source: "q", Target: "copies"})
 			require.NoError(t, err)
 			steps := []func(){m.publish, m.publish, m.publish, m.ack, m.run, m.run, m.expire, m.expire, m.erase, m.erase, m.damage, m.kill, m.overlap, m.index}
+			steps = append(steps, m.merge, m.merge, m.damageFilter)
 			for round := range dbtest.Rounds(2, 6) {
 				if round%2 == 1 {
 					m.restore()
@@ -52,10 +53,12 @@ func TestArchiveAgainstModel_Long(t *testing.T) {
 				for range 2 {
 					for _, i := range m.random.Perm(len(steps)) {
 						steps[i]()
+						m.filterIndexes()
 					}
 				}
 				m.settle()
 				m.compare()
+				m.compareFilters()
 			}
 		})
 	}
@@ -68,6 +71,8 @@ type archiveModel struct {
 	keys     []int             // routing keys in use; an erased key is replaced
 	gone     []string          // texts that must not remain anywhere
 	backups  map[string]func() // restores each damaged file; nil if the log still had its events
+	filters  archivetest.Filters
+	merged   bool // the archive has had a shared index of filters
 }
 
 type modelMessage struct {
@@ -100,8 +105,8 @@ func (m *archiveModel) publish() {
 		if cause := m.pickLive(); cause != nil && m.random.IntN(2) == 0 {
 			x.cause, causes = cause, append(causes, m.idOrCopy(cause))
 		}
-		const sql = `select leat.publish('q', to_json($1::text), $2, jsonb_build_object('of', $3::text), dedup_id => nullif($4, ''), caused_by => $5)`
-		require.NoError(m, m.pool.QueryRow(m.Context(), sql, x.body, x.key, x.of, x.dedup, causes).Scan(&x.id))
+		const sql = `select leat.publish('q', to_json($1::text), $2, jsonb_build_object('of', $3::text), dedup_id => nullif($4, ''), caused_by => $5, actor => $6)`
+		require.NoError(m, m.pool.QueryRow(m.Context(), sql, x.body, x.key, x.of, x.dedup, causes, "user/"+x.actor()).Scan(&x.id))
 		const copied = `select message_ids[1] from leat.events where position > $1 and kind = 'message.copied' and origin_ids[1] = $1`
 		require.NoError(m, m.pool.QueryRow(m.Context(), copied, x.id).Scan(&x.copied))
 		m.Logf("publish %d (copy %d): %s %s %s, caused by %v", x.id, x.copied, x.body, x.key, x.dedup, causes)
@@ -348,7 +353,7 @@ func (m *archiveModel) compare() {
 	text := m.archived() // also verifies that the archive's indexes match its files
 	for name := range m.files() {
 		listed := slices.ContainsFunc(m.listed(), func(f archive.File) bool { return strings.HasPrefix(name, f.Name) })
-		require.True(m, listed || name == "lock" || name == "manifest.json", "%s is left over", name)
+		require.True(m, listed || archivetest.IsSharedIndex(name) || name == "lock" || name == "manifest.json", "%s is left over", name)
 	}
 	rows, _ := m.pool.Query(m.Context(), `
 		select query_to_xml(format('select t::text from only %s t', c.oid::regclass), false, false, '')::text

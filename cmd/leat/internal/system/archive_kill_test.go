@@ -214,7 +214,7 @@ func TestG2ArchiveKilled(t *testing.T) {
 			require.Regexp(t, `^events-\S+\.tmp manifest\.json$`, files) // temporary files of earlier runs were removed
 		}
 		files := a.kill("/v1/log/archived", -1, 0)
-		require.Len(t, files, 4, "a file, its index, its tree, and a manifest that has them")
+		require.Len(t, files, 5, "a file, its index, its filter, its tree, and a manifest that has them")
 		require.NotContains(t, broker.Leat("log", "--kind", "log.archived"), files[0])
 		for range 3 {
 			a.kill("/v1/log/seal", -1, rand.N(100*time.Millisecond))
@@ -224,13 +224,13 @@ func TestG2ArchiveKilled(t *testing.T) {
 		notes := broker.Leat("log", "--kind", "log.archived")
 		known := []string{"manifest.json"}
 		for _, f := range m.Files {
-			known = append(known, f.Name, f.Name+".tree", f.Name+".index")
+			known = append(known, f.Name, f.Name+".tree", f.Name+".index", f.Name+".filter")
 			require.Equal(t, 1, strings.Count(notes, f.SHA256.String()), "each file is noted once")
 		}
 		entries, err := os.ReadDir(a.dir)
 		require.NoError(t, err)
 		for _, entry := range entries {
-			require.Contains(t, known, entry.Name())
+			require.True(t, slices.Contains(known, entry.Name()) || archivetest.IsSharedIndex(entry.Name()), entry.Name())
 		}
 		require.Contains(t, broker.Leat("verify", "--chain"), "the log matches its seals")
 	}

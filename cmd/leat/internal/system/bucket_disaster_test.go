@@ -118,9 +118,9 @@ func bucketDisaster(t *testing.T, p prefix) {
 	require.NoError(t, err)
 	listed := []string{"manifest.json", "lock.json"}
 	for _, f := range m.Files {
-		listed = append(listed, f.Name, f.Name+".tree", f.Name+".index")
+		listed = append(listed, f.Name, f.Name+".tree", f.Name+".index", f.Name+".filter")
 	}
-	require.Subset(t, listed, p.files(), "a file that is left over may have erased data")
+	require.Subset(t, listed, slices.DeleteFunc(p.files(), archivetest.IsSharedIndex), "a file that is left over may have erased data")
 	require.Contains(t, command(t.Context(), "", "verify", "--archive", p.url).Out, "the archive matches its seals")
 	require.NotContains(t, command(t.Context(), "", "log", "--archive", p.url).Out, "erased-")
 
