@@ -48,7 +48,7 @@
 //
 // # Lookups
 //
-//	summaries in the manifest ─▶ index of a file ─▶ chunk (ranged read, checksum) ─▶ block of events
+//	summaries in the manifest ─▶ filters of many files ─▶ index of a file ─▶ chunk (ranged read, checksum) ─▶ block of events
 //
 // A Reader finds the events of a message for package queries and for proofs. An index only narrows the search, so a reader
 // that lacks a valid one makes it from the file (TestIndex).
@@ -74,14 +74,17 @@
 //
 //   - When the manifest of a continuous archive passes 256 KiB, its entries move to immutable files manifest-*.json. It
 //     lists these under parts with their digests, and has the format leat-archive-2.
-//   - An index holds positions, message IDs, times, kinds, channel names, checksums and the filters. A filter can confirm a
-//     guess of a key, so an erasure replaces the index together with its file.
+//   - An index holds positions, message IDs, times, kinds, channel names, checksums and a filter for each block. A filter can
+//     confirm a guess at a value, so an erasure replaces the index together with its file.
+//   - The filter of a whole file is encrypted, and its entry has the key under filter. It begins in a file with the further
+//     extension .filter, and merges move it to files filters-*.bin. Package filter describes that format. Merges and leat
+//     archive --index work without the archive's lock, and then change only the entries that are still the same (upkeep.go).
 //   - The index of an earlier release lists no kinds, so a search by kind reads its whole file (TestSearchByKind).
-//   - An index is a file with the further extension .index, and a short summary under index in the manifest. The summary has a
-//     filter too, unless the file has more than 2,048 keys and causes. Both are bound to the file's SHA-256, and a reader
-//     ignores them if they are stale or damaged. Each block is checked before it is decoded.
+//   - An index is a file with the further extension .index, and a short summary under index in the manifest. Both are bound to
+//     the file's SHA-256, and a reader ignores them if they are stale or damaged. Each block is checked before it is decoded.
+//     Before 1.16.0, the filters had only keys and causes, and the summary had one for up to 2,048 of these.
 //   - Someone who can write to the archive could forge an index that hides events, also from an erasure. leat verify
-//     --archive finds that: it builds each index again.
+//     --archive finds that: it builds each index and filter again.
 //   - A proof from an archive withholds the fields of an erased message if the log cannot continue the archive, or if the
 //     log had dropped the message and the archive is not the broker's own. A dedup ID is sealed together with the causes, so
 //     a flow's proof cannot connect such a message.
@@ -108,6 +111,7 @@
 // Begin with archive.go, and follow it into the packages under internal. Each of them imports only those above or beside it:
 //
 //	storage, eventdata   a directory or a bucket; facts from the data of events
+//	filter               the terms of events and queries, and the filters of many files
 //	codec, index         the two formats of a file; what lets a lookup skip it
 //	layout               the manifest, a file with its tree and index, and their damage
 //	lookup, writer       finding events; appending, repairing and sweeping files
@@ -115,6 +119,6 @@
 //	logrows, verify      events as rows of the log; checking an archive offline
 //	restore              filling a database, with a gap for each damaged file
 //
-// Then read scan.go, owner.go, reader.go, eraser.go, nightly.go, follower.go and follower_check.go, which put these together. Verify and
-// NewRestore lead straight to internal/verify/verify.go and internal/restore/restore.go.
+// Then read scan.go, owner.go, reader.go, eraser.go, nightly.go, follower.go, follower_check.go and upkeep.go, which put these together.
+// Verify and NewRestore lead straight to internal/verify/verify.go and internal/restore/restore.go.
 package archive

@@ -37,7 +37,7 @@ func archiveCommand(c *cli) *cobra.Command {
 	}
 	to := cmd.Flags().String("to", "", "directory of the archive, or s3://bucket/prefix")
 	name := cmd.Flags().String("format", "", "format of the new files: ndjson or parquet (default: the format of the archive's last file, or ndjson in a new archive)")
-	index := cmd.Flags().Bool("index", false, "only add or update the indexes of files that earlier releases have written; needs no broker")
+	index := cmd.Flags().Bool("index", false, "only add the indexes and filters that files lack, such as those of earlier releases; needs no broker, and may run beside one")
 	repair := cmd.Flags().Bool("repair", false, "read all files, and write the damaged ones again if the log still has their events")
 	takeover := cmd.Flags().Bool("takeover", false, "only declare that the broker's restored database replaces its original, takes over its mirrors and archives, and repeats "+
 		"the erasures and revocations that the broker's archive records; with --to, take over just that archive")

@@ -36,7 +36,7 @@ func TestEraseArchive(t *testing.T) {
 				}
 				entries, err := os.ReadDir(dir)
 				require.NoError(t, err)
-				require.Len(t, entries, 3*len(m.Files)+1, "the old files are gone")
+				require.Len(t, entries, 4*len(m.Files)+1, "the old files are gone")
 				return m
 			}
 			payload := `"payload":{"order": 4711}`

@@ -27,7 +27,7 @@ func requireFiltered(t *testing.T, dir, value string) {
 
 func TestUpgradeAddsFilters(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, program string) {
+	forReleases(t, allReleases(t), func(t *testing.T, program string) {
 		old := serveRelease(t, program, "--database-url", dbtest.URL(dbtest.NewEmpty(t)))
 		old.Sendf("PUT /v1/channels/people", `{"kind":"stream"}`)
 		dirs := map[string]string{"ndjson": t.TempDir(), "parquet": t.TempDir()}
