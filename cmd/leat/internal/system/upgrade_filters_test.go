@@ -39,7 +39,9 @@ func TestUpgradeAddsFilters(t *testing.T) {
 		}
 		old.Stop(syscall.SIGKILL)
 		for _, dir := range dirs {
-			find := func() string { return offline(t, exitOK, "find", "--archive", dir, "--header", "who.id=id-of-ada", "-o", "json") }
+			find := func() string {
+				return offline(t, exitOK, "find", "--archive", dir, "--header", "who.id=id-of-ada", "-o", "json")
+			}
 			before := find()
 			require.Contains(t, before, "ada's data")
 			offline(t, exitOK, "verify", "--archive", dir)

@@ -58,9 +58,13 @@ type Extractor struct {
 //
 // A copy gets no terms of its origin, because an erasure of that message need not rewrite the file of the copy.
 func (x *Extractor) Append(terms []Term, e *wire.Event) []Term {
-	terms = append(terms, TextTerm(e.Channel))
+	if e.Channel != "" {
+		terms = append(terms, TextTerm(e.Channel))
+	}
 	for part := range strings.SplitSeq(e.Actor, "/") {
-		terms = append(terms, TextTerm(part))
+		if part != "" {
+			terms = append(terms, TextTerm(part))
+		}
 	}
 	if bytes.Contains(e.Data, []byte(`"dedupId"`)) {
 		var data struct {
@@ -135,20 +139,20 @@ type Clause struct {
 	OfKeys bool
 }
 
-func textClause(texts ...string) (c Clause) {
-	for _, text := range texts {
-		c.Terms = append(c.Terms, TextTerm(text))
-	}
-	return c
-}
-
-// Keys selects the events with any of the routing keys. The empty key has no term.
-func Keys(keys ...string) Query {
-	if slices.Contains(keys, "") {
+// anyOf selects the events with any of the names. The empty one has no term, so it may be in any event.
+func anyOf(ofKeys bool, names ...string) Query {
+	if slices.Contains(names, "") {
 		return nil
 	}
-	return Query{{Terms: textClause(keys...).Terms, OfKeys: true}}
+	c := Clause{OfKeys: ofKeys}
+	for _, name := range names {
+		c.Terms = append(c.Terms, TextTerm(name))
+	}
+	return Query{c}
 }
+
+// Keys selects the events with any of the routing keys, or all if one is "".
+func Keys(keys ...string) Query { return anyOf(true, keys...) }
 
 // Causes selects the messages that any of the given ones has caused.
 func Causes(ids ...domain.MessageID) Query {
@@ -159,22 +163,17 @@ func Causes(ids ...domain.MessageID) Query {
 	return Query{c}
 }
 
-// Channels selects the events of any of the channels.
-func Channels(names ...string) Query { return Query{textClause(names...)} }
+// Channels selects the events of any of the channels, or all if one is "".
+func Channels(names ...string) Query { return anyOf(false, names...) }
 
-// DedupID selects the events with a dedup ID. "" selects all.
-func DedupID(id string) Query {
-	if id == "" {
-		return nil
-	}
-	return Query{textClause(id)}
-}
+// DedupID selects the events with a dedup ID, or all for "".
+func DedupID(id string) Query { return anyOf(false, id) }
 
 // Actor selects the events for which eventstore.IsActor holds. Such an actor has each part of the name that lacks a wildcard.
 func Actor(name string) (q Query) {
 	for _, part := range slices.Backward(strings.Split(name, "/")) { // a client is rarer than its user
-		if part != "" && !strings.Contains(part, "*") {
-			q = append(q, textClause(part))
+		if !strings.Contains(part, "*") {
+			q = append(q, anyOf(false, part)...)
 		}
 	}
 	return q

@@ -184,8 +184,11 @@ func (u Upkeep) isIndexed(f *layout.File, hasFilter bool) (bool, error) {
 	if x == nil || summary == nil {
 		return false, err
 	}
-	wantsFilter := f.Filter != "" || summary.Version == index.CurrentVersion
-	return x.Detailed() && summary.Version == x.Summary().Version && hasFilter == wantsFilter, nil
+	if f.Filter == "" && summary.Version != index.CurrentVersion {
+		return x.Detailed() && summary.Version == x.Summary().Version, nil
+	}
+	current := func(k *index.Keys) bool { return k.Version == index.CurrentVersion && k.ListsKinds() }
+	return hasFilter && (f.Events == 0 || current(summary) && current(x.Summary())), nil
 }
 
 // index adds a file to the current step.
