@@ -105,8 +105,9 @@ func (m *archiveModel) publish() {
 		if cause := m.pickLive(); cause != nil && m.random.IntN(2) == 0 {
 			x.cause, causes = cause, append(causes, m.idOrCopy(cause))
 		}
-		const sql = `select leat.publish('q', to_json($1::text), $2, jsonb_build_object('of', $3::text), dedup_id => nullif($4, ''), caused_by => $5, actor => $6)`
-		require.NoError(m, m.pool.QueryRow(m.Context(), sql, x.body, x.key, x.of, x.dedup, causes, "user/"+x.actor()).Scan(&x.id))
+		const sql = `select leat.publish('q', to_json($1::text), $2, jsonb_build_object('of', $3::text), dedup_id => nullif($4, ''), caused_by => $5)
+			from set_config('leat.client', $6, true)`
+		require.NoError(m, m.pool.QueryRow(m.Context(), sql, x.body, x.key, x.of, x.dedup, causes, x.actor()).Scan(&x.id))
 		const copied = `select message_ids[1] from leat.events where position > $1 and kind = 'message.copied' and origin_ids[1] = $1`
 		require.NoError(m, m.pool.QueryRow(m.Context(), copied, x.id).Scan(&x.copied))
 		m.Logf("publish %d (copy %d): %s %s %s, caused by %v", x.id, x.copied, x.body, x.key, x.dedup, causes)
