@@ -49,8 +49,13 @@ type Problem struct { //nolint:errname // the name is that of RFC 9457
 	Subcode string        `json:"subcode,omitempty" doc:"tells apart some errors that share a code, such as gap for events_gone"`
 }
 
-// Error formats the code and the detail.
-func (p *Problem) Error() string { return fmt.Sprintf("%s: %s", p.Code, p.Detail) }
+// Error formats the code and the detail. A response that is not the broker's has no code.
+func (p *Problem) Error() string {
+	if p.Code == "" {
+		return p.Detail
+	}
+	return fmt.Sprintf("%s: %s", p.Code, p.Detail)
+}
 
 // NewProblem makes a problem with the status and the title of its code.
 func NewProblem(code domain.Code, detail string) *Problem {

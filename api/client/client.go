@@ -386,6 +386,10 @@ func decodeErrorResponse(response *http.Response) error {
 		detail += ": the new address is " + moved.String()
 	}
 	switch response.StatusCode {
+	case http.StatusBadRequest:
+		if response.Request != nil && response.Request.URL.Scheme == "http" {
+			detail += ": if the server expects TLS, begin its URL with https://"
+		}
 	case http.StatusGatewayTimeout:
 		detail += ": the request takes longer than a proxy in front of the broker allows; raise that timeout"
 	case http.StatusRequestEntityTooLarge:

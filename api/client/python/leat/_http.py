@@ -108,6 +108,8 @@ def error_of(url: str, response: Response) -> Error:
             problem = json.loads(response.body)
             if "type" not in problem or problem["type"].startswith("urn:leat:problem:"):
                 return refusal(problem, retry_after(response))
+    if response.status == 400 and urlsplit(url).scheme in ("http", "ws"):
+        return unexpected(url, response, ": if the server expects TLS, begin its URL with https://")
     return unexpected(url, response, PROXY_LIMITS.get(response.status, ""))
 
 

@@ -387,6 +387,11 @@ def test_dead_addresses_of_a_name_hold_up_no_request(monkeypatch: pytest.MonkeyP
             client.call("GET", "/")
 
 
+def test_plain_http_to_a_tls_port_is_explained(call: Callable[..., Any]) -> None:
+    with serving(lambda _: (400, {}, b"")) as url, pytest.raises(leat.Error, match="begin its URL with https"):
+        call(url, "POST", "/v1/transactions", {})
+
+
 def test_the_size_limit_of_a_proxy_is_named(call: Callable[..., Any]) -> None:
     with serving(lambda _: (413, {}, b"")) as url, pytest.raises(leat.Error, match="size limit of a proxy"):
         call(url, "POST", "/v1/transactions", {})

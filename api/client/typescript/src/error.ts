@@ -82,6 +82,9 @@ export function refused(response: Response, text: string, requested: string): Le
 
 /** Returns what to add to the status of a proxy's response. */
 function explanation(response: Response, url: string): string {
+  if (response.status === 400 && new URL(url).protocol === 'http:') {
+    return ': if the server expects TLS, begin its URL with https://'
+  }
   if (response.status === 413) {
     const advice = 'raise that limit (client_max_body_size in nginx), or send less at once'
     return `: the request exceeds the size limit of a proxy in front of the broker; ${advice}`

@@ -33,6 +33,17 @@ func TestProxyLimitIsNamed(t *testing.T) {
 	}
 }
 
+func TestPlainHTTPToTLSPortIsExplained(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewTLSServer(http.NotFoundHandler())
+	defer server.Close()
+	for _, line := range []string{"status", "ready", "publish orders 1", "consume orders", "tail sales"} {
+		got := command(t.Context(), "", append(strings.Fields(line), "--url", "http://"+server.Listener.Addr().String())...)
+		require.NotEqual(t, exitOK, got.Code, line)
+		require.Contains(t, got.Errs, "leat: the server responded with 400 Bad Request: if the server expects TLS, begin its URL with https://", line)
+	}
+}
+
 // The proxy has passed on status 200 and a heartbeat when its limit for the whole response ends.
 func TestCutResponseNamesProxy(t *testing.T) {
 	t.Parallel()

@@ -73,6 +73,11 @@ test("Node.js's own setting, or undici's global dispatcher, leads requests and W
   }
 })
 
+test('plain HTTP to a TLS port is explained', async (t) => {
+  const url = await proxy(t, (_, response) => response.writeHead(400).end())
+  await assert.rejects(quiet(url).publish('q', 1), { status: 400, message: /begin its URL with https/ })
+})
+
 test("a proxy's size limit is named", async (t) => {
   const url = await proxy(t, (_, response) => response.writeHead(413).end())
   await assert.rejects(quiet(url).publish('q', 1), { status: 413, uncertain: false, message: /size limit of a proxy/ })
