@@ -21,7 +21,7 @@ import programs
 from pages import ROOT, Failure, Page, Step
 
 TIMEOUT = 120  # seconds allowed for a code block to run, or for a broker to start
-PORTS = "8080", "8443", "8444", "9099", "5672", "4222", "9092"  # ports used by the examples
+PORTS = "8080", "8443", "8444", "8445", "8446", "9099", "5672", "4222", "9092"  # ports used by the examples
 MAKE = re.compile(r"^make (run|build|test\S*|torture)\b.*\n", re.M)
 PROGRAM = re.compile(r"(?:go run|go test -v|python3?|pytest|node) _try/[\w-]+\.\w+")
 

@@ -52,8 +52,7 @@ func TestRecipeReplaceProduction(t *testing.T) {
 	o.run("leat channel declare people; leat publish people Eve --key eve; leat archive --to nightly")
 	backup := recipe(t, "backup.md", "DATABASE=$OWNER")
 	o.run(backup + "cp data/signing.key data/keys/")
-	o.run(`psql "$OWNER" -c "create role shop login password 'secret' in role leat_team_publisher; grant create on schema public to shop"
-		psql "postgres://shop:secret@$SERVER/team" -c 'create table carts as select 7'`)
+	o.run(recipe(t, "deployment.md", "create role shop") + `psql "postgres://shop:third-secret@$SERVER/team" -c 'create table carts as select 7'`)
 	require.Contains(t, o.fails(backup), "permission denied for table carts")
 	o.run(`psql "$ADMIN" -c '` + recipe(t, "backup.md", "pg_read_all_data") + "'\n" + backup)
 	lost := o.run("leat publish people Bob --field messageId")
@@ -73,11 +72,33 @@ func TestRecipeReplaceProduction(t *testing.T) {
 	o.trade()
 	require.NotContains(t, o.run("leat peek people; leat archive --to nightly; leat log --archive nightly"), "Eve")
 	o.run(`test "$(leat publish people Bob --field messageId)" -gt ` + lost)
-	require.Equal(t, "7", o.run(`psql "postgres://shop:secret@$SERVER/restored" -Atc "select carts.* from carts, leat.publish('people', '1')"`))
+	require.Equal(t, "7", o.run(`psql "postgres://shop:third-secret@$SERVER/restored" -Atc "select carts.* from carts, leat.publish('people', '1')"`))
 
 	require.Contains(t, o.serve(serve).Log(), "signs nothing")
 	verdicts, _ := o.paste("leat doctor") // it objects to fsync = off
 	require.Regexp(t, "evidence +notice: .*signs nothing", verdicts)
+}
+
+// The server of deployment.md is lost with its roles, and only the backup is left.
+func TestRecipeRestoreOnNewServer(t *testing.T) {
+	t.Parallel()
+	lost := newOperator(t)
+	lost.deploy("leat")
+	broker := lost.serve(`leat serve --database-url "postgres://team:second-secret@$SERVER/team"`)
+	lost.openShop()
+	broker.Stop(syscall.SIGTERM)
+	lost.run(recipe(t, "backup.md", "DATABASE=$OWNER"))
+
+	o := newOperator(t)
+	o.export("ADMIN="+o.ownServer().URL(), "LEAT_TOKEN="+lost.run("echo $LEAT_TOKEN"))
+	o.export("SERVER=127.0.0.1:" + o.run(`psql "$ADMIN" -Atc 'show port'`))
+	o.run("cp -r " + lost.path("data/leat.dump") + " " + lost.path("data/keys") + " data/")
+	o.run(recipe(t, "backup.md", "create role leat_team_broker"))
+	o.restoreOnServer("team_owner")
+	o.serve(`leat serve --database-url "postgres://team:second-secret@$SERVER/restored" --copy`)
+	o.run(recipe(t, "backup.md", "--takeover"))
+	o.trade()
+	require.Equal(t, "t", o.run(`psql "$RESTORED" -Atc "select has_function_privilege('team_owner', 'pg_stat_file(text, boolean)', 'execute')"`))
 }
 
 func TestRecipeUpgradeAndDowngrade(t *testing.T) {
