@@ -163,8 +163,9 @@ func TestContainers(t *testing.T) {
 		require.NotContains(t, broker.Log(), "nothing reads these environment variables")
 	}
 
-	// Run the first two "sh not-run" code blocks of docs/operations/deployment.md.
-	blocks := regexp.MustCompile("(?s)```sh not-run\n(.*?)```").FindAllStringSubmatch(texts[page], 2)
+	// Run the first two "sh not-run" code blocks under Docker Compose in docs/operations/deployment.md.
+	_, section, _ := strings.Cut(texts[page], "\n### Docker Compose\n")
+	blocks := regexp.MustCompile("(?s)```sh not-run\n(.*?)```").FindAllStringSubmatch(section, 2)
 	script := strings.ReplaceAll(blocks[0][1]+blocks[1][1], "127.0.0.1:8080", strings.TrimPrefix(brokers["leat-1"].URL, "http://"))
 	shell := exec.CommandContext(t.Context(), "sh", "-euc", docker+script)
 	shell.Dir = work
