@@ -29,7 +29,7 @@ where c.name = $2
 
 // channelAt returns the channel that had the name at the moment.
 func (q *Queries) channelAt(ctx context.Context, name string, m Moment) (channelRef, error) {
-	missing := domain.NewError(domain.ChannelNotFound, "There was no channel %.300q at position %d.", name, m.Position)
+	missing := domain.NewError(domain.ChannelNotFound, "There was no channel %.300q at that moment.", name)
 	if request.CheckText("channel", name) != nil {
 		return channelRef{}, missing
 	}
@@ -44,7 +44,7 @@ func (q *Queries) channelAt(ctx context.Context, name string, m Moment) (channel
 func (q *Queries) queueAt(ctx context.Context, name string, m Moment) (domain.ChannelID, error) {
 	c, err := q.channelAt(ctx, name, m)
 	if err == nil && (c.Kind == spec.Exchange || c.Kind == spec.Stream) {
-		e := domain.NewError(domain.ChannelNotFound, "There was no queue %q at position %d: it was of the kind %s.", name, m.Position, c.Kind)
+		e := domain.NewError(domain.ChannelNotFound, "There was no queue %q at that moment: it was of the kind %s.", name, c.Kind)
 		e.Subcode = domain.SubcodeWrongKind
 		return c.ID, e
 	}

@@ -28,7 +28,7 @@ func ReplayMessage(ctx context.Context, v MessageSource, id domain.MessageID, as
 		return record.Message{}, err
 	}
 	if asOf != nil && b.Position > asOf.Position {
-		return record.Message{}, domain.NewError(domain.MessageNotFound, "There was no message %d at position %d.", id, asOf.Position)
+		return record.Message{}, domain.NewError(domain.MessageNotFound, "There was no message %d at that moment.", id)
 	}
 	if asOf != nil {
 		if err := v.ReadCurrentState(func(db *history.Database) error { return rewindTo(ctx, db, b, *asOf) }); err != nil {
