@@ -43,6 +43,8 @@ type StreamStatus struct {
 	Points   int64         `json:"points" doc:"number of replication points"`
 	Closed   bool          `json:"closed,omitempty" doc:"whether the stream takes no more messages"`
 
+	PausedPoints int64 `json:"pausedPoints,omitempty" doc:"those of points that are paused, or have stopped at a message"`
+
 	TrimmedUntil *time.Time `json:"trimmedUntil,omitempty" doc:"retention has removed messages up to this time; absent in lists"`
 }
 

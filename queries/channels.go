@@ -42,6 +42,8 @@ type StreamStatus struct {
 	Points int64         // replication points
 	Closed bool          // the stream takes no more messages
 
+	PausedPoints int64 // replication points that are paused, or have stopped at a message
+
 	TrimmedUntil *time.Time // no trimmed message is newer; nil if there is none. Only Channel sets it
 }
 
@@ -58,6 +60,7 @@ type ChannelsFilter struct {
 	Channels []domain.ChannelID // nil selects all
 	Search   string             // part of the name, in any case; "" selects all
 	Kind     string             // queue, stream or exchange; "" selects all
+	Paused   bool               // only paused queues, and streams with a paused point
 	Sort     string             // name (default), dead, ready or oldest
 	Cursor   string             // from an earlier page
 	Limit    int                // up to MaxLimit; 0: no limit
@@ -92,7 +95,7 @@ with counts as materialized (
     left join counts n on n.channel_id = c.id
     where c.deleted_at is null
       and ($1::integer[] is null or c.id = any ($1))
-      and ($2::text is null or position(lower($2) in lower(c.name)) > 0)
+      and (not $2 or c.paused <> '' or c.id in (select p.channel_id from leat.points p where p.paused <> ''))
       and ($3::text is null or c.kind = $3)
 ), page as materialized (
     select f.id,
@@ -184,7 +187,8 @@ const channelStatusSQL = channelColumnsSQL + `,
        coalesce(h.next_offset, 0),
        coalesce(h.bytes - s.first_bytes, 0),
        (select count(*) from leat.points p where p.channel_id = c.id),
-       coalesce(h.closed, false)
+       coalesce(h.closed, false),
+       (select count(*) from leat.points p where p.channel_id = c.id and p.paused <> '')
 from leat.channels c
 left join leat.channels d on d.id = c.dead_letter_to
 left join leat.streams s on s.channel_id = c.id
@@ -229,13 +233,17 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 		limit = new(f.Limit + 1)
 	}
 	err = q.readViews(ctx, func(tx pgx.Tx) error {
+		ids, err := channelsNamed(ctx, tx, f.Channels, f.Search)
+		if err != nil {
+			return err
+		}
 		if _, err := tx.Exec(ctx, preferHashAggregateSQL); err != nil {
 			return err
 		}
 		page.Channels, err = stmt.Collect(ctx, tx, func(row pgx.CollectableRow) (c ChannelStatus, err error) {
 			err = row.Scan(slices.Concat([]any{&page.Total}, page.Sum.countScanTargets(), []any{&c.sortKey}, c.scanTargets())...)
 			return c, err
-		}, channelsSQL, stmt.Int32s(f.Channels), stmt.NullIfEmpty(f.Search), stmt.NullIfEmpty(f.Kind), f.Sort, after.SortNumber, after.SortText, limit)
+		}, channelsSQL, stmt.Int32s(ids), f.Paused, stmt.NullIfEmpty(f.Kind), f.Sort, after.SortNumber, after.SortText, limit)
 		return err
 	})
 	if err == nil && len(page.Channels) == 0 && f.Cursor != "" { // an empty page has no row to carry the totals, so get them from the first page
@@ -251,6 +259,42 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 		page.Next = request.KeysetCursor{SortNumber: last.sortKey, SortText: last.Name}.Encode(prefix)
 	}
 	return page, stmt.Wrap(err, "list channels")
+}
+
+const channelsNamedSQL = `-- queries.channelsNamed
+select c.id, c.name
+from leat.channels c
+where c.deleted_at is null
+  and ($1::integer[] is null or c.id = any ($1))`
+
+// channelsNamed narrows channels, of which nil means all, to those with a text in their name. PostgreSQL cannot compare the
+// names, because its lower knows only the letters of the database's locale.
+func channelsNamed(ctx context.Context, tx pgx.Tx, among []domain.ChannelID, search string) ([]domain.ChannelID, error) {
+	if search == "" {
+		return among, nil
+	}
+	rows, err := tx.Query(ctx, channelsNamedSQL, stmt.Int32s(among))
+	if err != nil {
+		return nil, err
+	}
+	var (
+		id   domain.ChannelID
+		name string
+	)
+	found := []domain.ChannelID{}
+	search = withoutCase(search)
+	_, err = pgx.ForEachRow(rows, []any{&id, &name}, func() error {
+		if strings.Contains(withoutCase(name), search) {
+			found = append(found, id)
+		}
+		return nil
+	})
+	return found, err
+}
+
+// withoutCase returns the same text for all cases of a name: for Größe and GRÖSSE, and for ς and σ.
+func withoutCase(name string) string {
+	return strings.ReplaceAll(strings.ToLower(strings.ToUpper(name)), "ß", "ss")
 }
 
 // Channel returns one channel.
@@ -281,7 +325,8 @@ func (c *ChannelStatus) countScanTargets() []any {
 
 // scanTargets returns the scan destinations for channelStatusSQL.
 func (c *ChannelStatus) scanTargets() []any {
-	return slices.Concat(c.channelScanTargets(), c.countScanTargets(), []any{&c.Full, &c.Consumers, &c.Stream.First, &c.Stream.End, &c.Stream.Bytes, &c.Stream.Points, &c.Stream.Closed})
+	s := &c.Stream
+	return slices.Concat(c.channelScanTargets(), c.countScanTargets(), []any{&c.Full, &c.Consumers, &s.First, &s.End, &s.Bytes, &s.Points, &s.Closed, &s.PausedPoints})
 }
 
 func scanChannel(row pgx.CollectableRow) (c ChannelStatus, err error) {

@@ -50,6 +50,28 @@ func TestChannels(t *testing.T) {
 	}
 }
 
+func TestChannelSearchIgnoresCase(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	for _, name := range []string{"Größe", "οδός", "İzmir", "ЗАКАЗЫ", "100%"} {
+		b.declare(name, commands.ChannelSpec{})
+	}
+	for search, want := range map[string]string{
+		"GRÖ": "Größe", "grö": "Größe", "GRÖSSE": "Größe", "ẞ": "Größe", "ΌΣ": "οδός", "izm": "İzmir", "каз": "ЗАКАЗЫ", "%": "100%", "gro": "",
+	} {
+		page, err := b.Channels(t.Context(), queries.ChannelsFilter{Search: search})
+		require.NoError(t, err)
+		found := ""
+		for _, c := range page.Channels {
+			found += c.Name
+		}
+		require.Equal(t, want, found, search)
+	}
+	page, err := b.Channels(t.Context(), queries.ChannelsFilter{Search: "GRÖ", Channels: []domain.ChannelID{}})
+	require.NoError(t, err)
+	require.Zero(t, page.Total, "a search stays within the permitted channels")
+}
+
 // Channel listings paginate correctly in every sort order, and each page reports totals across all pages.
 func TestChannelPages(t *testing.T) {
 	t.Parallel()

@@ -80,10 +80,10 @@ func (q *Queries) Topology(ctx context.Context, f TopologyFilter) (Topology, err
 		return Topology{}, stmt.Wrap(err, "read the topology")
 	}
 	graph := graphOf(edges)
-	search := strings.ToLower(f.Search)
+	search := withoutCase(f.Search)
 	var seeds []*channelNode
 	for _, n := range graph {
-		if (f.Around == "" || n.name == f.Around) && strings.Contains(strings.ToLower(n.name), search) {
+		if (f.Around == "" || n.name == f.Around) && strings.Contains(withoutCase(n.name), search) {
 			seeds = append(seeds, n)
 		}
 	}

@@ -18,6 +18,7 @@ func (c *Client) Channels(ctx context.Context) ([]api.Channel, error) {
 type ChannelsFilter struct {
 	Search string // part of the name, in any case; "" is all
 	Kind   string // queue, stream or exchange; "" is all
+	Paused bool   // only paused queues, and streams with a paused replication point
 	Sort   string // dead, ready, oldest or name; "" is by name
 	Cursor string // NextCursor of the previous page
 	Limit  int    // page size, 1 to 1000; 0 is the server's default
@@ -33,6 +34,9 @@ func (c *Client) ChannelPage(ctx context.Context, f ChannelsFilter) (api.Channel
 	setIfNotEmpty(query, "sort", f.Sort)
 	setIfNotEmpty(query, "cursor", f.Cursor)
 	setIfNotZero(query, "limit", int64(f.Limit))
+	if f.Paused {
+		query.Set("paused", "true")
+	}
 	if f.Rates {
 		query.Set("rates", "true")
 	}

@@ -22,6 +22,7 @@ var listChannelsDoc = operation{
 		asOfParameter(),
 		queryParameter[string]("search", "only channels with this text in their name, in any case"),
 		queryParameter[string]("kind", "only channels of this kind: queue, stream or exchange"),
+		queryParameter[bool]("paused", "true: only paused queues, and streams with a paused replication point; default false"),
 		queryParameter[string]("sort", "name (the default); dead: most dead letters first; ready: most ready messages first; oldest: oldest ready message first"),
 		queryParameter[bool]("rates", "whether each channel has its recent messages per second; default false")),
 	responses: okResponses[api.ChannelList]("All channels on which the user has any right, or a page of them."),
@@ -30,7 +31,7 @@ var listChannelsDoc = operation{
 func (s *server) listChannels(c *call) error {
 	q := &c.query
 	filter := queries.ChannelsFilter{
-		Search: q.nonEmptyText("search"), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit),
+		Search: q.nonEmptyText("search"), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit), Paused: q.boolean("paused", false),
 		Kind: q.keyword("kind", "queue", "stream", "exchange"), Sort: q.keyword("sort", "name", "dead", "ready", "oldest"),
 	}
 	withRates := q.boolean("rates", false)
@@ -245,7 +246,8 @@ func channelWithCounts(c queries.ChannelStatus) api.Channel {
 	case spec.Stream:
 		channel.Stream = &api.StreamStatus{
 			First: c.Stream.First, End: c.Stream.End, Messages: int64(c.Stream.End - c.Stream.First),
-			Bytes: c.Stream.Bytes, Points: c.Stream.Points, Closed: c.Stream.Closed, TrimmedUntil: utcOrNil(c.Stream.TrimmedUntil),
+			Bytes: c.Stream.Bytes, Points: c.Stream.Points, PausedPoints: c.Stream.PausedPoints, Closed: c.Stream.Closed,
+			TrimmedUntil: utcOrNil(c.Stream.TrimmedUntil),
 		}
 	case spec.Queue:
 		channel.Counts = countsOf(c)

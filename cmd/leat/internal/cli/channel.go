@@ -29,6 +29,7 @@ func channelListCommand(c *cli) *cobra.Command {
 	flags := cmd.Flags()
 	flags.StringVar(&filter.Search, "search", "", "only channels whose name contains this text, case-insensitive")
 	flags.StringVar(&filter.Kind, "kind", "", "only channels of this kind: queue, stream or exchange")
+	flags.BoolVar(&filter.Paused, "paused", false, "only paused queues, and streams with a paused replication point")
 	flags.StringVar(&filter.Sort, "sort", "", "dead: most dead letters first; ready: most ready messages first; oldest: oldest ready message first (default name)")
 	flags.StringVar(&filter.Cursor, "cursor", "", "continue after the previous page")
 	flags.IntVarP(&filter.Limit, "limit", "n", 0, "show at most this many, 1 to 1000 (default all, or 100 with another of these flags)")
