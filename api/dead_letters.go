@@ -26,7 +26,9 @@ type DeadLetterGroups struct {
 	Messages int64             `json:"messages" doc:"number of all dead letters that were counted, also of those in groups beyond the limit"`
 	Complete bool              `json:"complete" doc:"false: there are so many dead letters that only some of them were counted"`
 
-	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
+	NextCursor string `json:"nextCursor,omitempty" doc:"cursor of the next page; absent on the last. Each page counts again, so a group whose size has changed may be skipped or repeated"`
+
+	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, which includes the groups beyond the limit"`
 
 	ErrorQueues []ErrorQueue `json:"errorQueues,omitempty" nullable:"false" doc:"the error queues in which failures wait, which the groups do not count; with channel, that queue and those that have its failures. Other filters do not apply. Absent with like"`
 }

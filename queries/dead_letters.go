@@ -3,6 +3,7 @@ package queries
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"time"
 
@@ -55,14 +56,15 @@ type DeadLetterGroup struct {
 	PartOf      string // with ByCause: the Detail of the group that was divided, or ""
 }
 
-// DeadLetterGroups has the largest groups of dead letters.
+// DeadLetterGroups is a page of groups of dead letters, the largest first.
 type DeadLetterGroups struct {
 	Groups   []DeadLetterGroup
-	Messages int64 // number of all dead letters that were counted, also in groups beyond the limit
-	Complete bool  // whether all matching dead letters were counted
+	Messages int64  // number of all dead letters that were counted, also in groups beyond the limit
+	Complete bool   // whether all matching dead letters were counted
+	Next     string // cursor of the next page, or "" on the last page
 }
 
-// DeadLetterGroupsFilter selects dead letters to count. AsOf, Cursor and Payload are not used.
+// DeadLetterGroupsFilter selects dead letters to count. AsOf and Payload are not used.
 type DeadLetterGroupsFilter struct {
 	DeadLettersFilter
 	Queue    string             // "" selects all of Channels
@@ -80,21 +82,10 @@ select set_config('enable_bitmapscan', 'on', true),
        set_config('enable_indexscan', 'off', true),
        set_config('work_mem', '64MB', true)`
 
+// deadLetterGroupsSQL returns every group that may be divided, because its causes can belong to any page. If the page is not
+// full, other groups fill it, so that even an empty one has a row with the totals.
 const deadLetterGroupsSQL = `-- queries.DeadLetterGroups
-select c.name,
-       g.reason,
-       g.detail,
-       g.error_class,
-       g.routing_key,
-       g.messages,
-       g.first_at,
-       g.last_at,
-       g.last_message,
-       g.all_messages,
-       g.all_runs,
-       case when g.wanted then g.reasons end,
-       g.wanted
-from (
+with groups as materialized (
     select r.channel_id,
            r.reason,
            case when count(*) = 1 then min(r.detail) else leat_core.without_values(r.detail) end as detail,
@@ -108,7 +99,8 @@ from (
            sum(sum(r.runs)) over () as all_runs,
            json_agg(json_build_object('detail', r.detail, 'messages', r.messages, 'firstAt', r.first_at, 'lastAt', r.last_at,
                'lastMessage', r.last_message)) filter (where $10) as reasons,
-           $9 or $11::text is null or bool_or(r.detail = $11) as wanted
+           $9 or $11::text is null or bool_or(r.detail = $11) as wanted,
+           $10 and count(*) > 1 as divisible
     from ( -- group identical reasons first, because normalizing them is slow
         select r.channel_id,
                coalesce(r.cause ->> 'reason', '') as reason,
@@ -134,16 +126,50 @@ from (
         group by 1, 2, 3, 4, 5
     ) r
     group by r.channel_id, r.reason, leat_core.without_values(r.detail), r.error_class, r.routing_key
-    order by wanted desc,
-             messages desc,
-             last_message desc,
-             r.channel_id
-    limit $8
+)
+select c.name,
+       g.reason,
+       g.detail,
+       g.error_class,
+       g.routing_key,
+       g.messages,
+       g.first_at,
+       g.last_at,
+       g.last_message,
+       g.all_messages,
+       g.all_runs,
+       case when g.wanted then g.reasons end,
+       g.wanted
+from (
+    select * from groups g where g.wanted and g.divisible
+    union all
+    (select *
+     from groups g
+     where not (g.wanted and g.divisible)
+     order by g.wanted and (g.messages, g.last_message) < ($12::bigint, $13::bigint) desc,
+              g.messages desc,
+              g.last_message desc
+     limit $8)
 ) g
-join leat.channels c on c.id = g.channel_id
-order by g.messages desc,
-         g.last_message desc,
-         c.id`
+join leat.channels c on c.id = g.channel_id`
+
+const groupsCursorPrefix = "g."
+
+// parseGroupsCursor returns what the last group of the page before was sorted by.
+func parseGroupsCursor(cursor string) (*DeadLetterGroup, error) {
+	if cursor == "" {
+		return &DeadLetterGroup{Messages: math.MaxInt64}, nil
+	}
+	last, err := request.ParseKeysetCursor(groupsCursorPrefix, cursor)
+	if err != nil {
+		return nil, err
+	}
+	id, err := domain.ParseMessageID(last.SortText)
+	if err != nil {
+		return nil, request.InvalidField("cursor", "must be the nextCursor of an earlier page")
+	}
+	return &DeadLetterGroup{Messages: last.SortNumber, LastMessage: id}, nil
+}
 
 // DeadLetterGroups counts dead letters by queue and reason, the largest groups first. A million dead letters take about
 // a second. If there are so many that it would take longer, only some of them are counted.
@@ -156,8 +182,12 @@ func (q *Queries) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter
 	if err := messages.check(); err != nil {
 		return DeadLetterGroups{}, err
 	}
+	after, err := parseGroupsCursor(f.Cursor)
+	if err != nil {
+		return DeadLetterGroups{}, err
+	}
 	for most := q.deadLetterSampleRows; ; {
-		groups, took, err := q.deadLetterGroups(ctx, &f, messages.deadLetterCauseArg(), most)
+		groups, took, err := q.deadLetterGroups(ctx, &f, messages.deadLetterCauseArg(), after, most)
 		possible := int(float64(most) * float64(q.deadLetterScanBudget) / float64(max(took, 1)))
 		if err != nil || groups.Complete || most > q.deadLetterSampleRows || possible < 2*most {
 			return groups, stmt.Wrap(err, "count dead letters")
@@ -169,7 +199,7 @@ func (q *Queries) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter
 // deadLetterGroups counts dead letters, reading at most the given number of rows of leat.queue_runs. took does not include the
 // wait for a connection.
 func (q *Queries) deadLetterGroups(
-	ctx context.Context, f *DeadLetterGroupsFilter, cause []*string, most int,
+	ctx context.Context, f *DeadLetterGroupsFilter, cause []*string, after *DeadLetterGroup, most int,
 ) (found DeadLetterGroups, took time.Duration, err error) {
 	err = q.readViews(priority.With(ctx, priority.Listing), func(tx pgx.Tx) error {
 		began := time.Now()
@@ -199,9 +229,9 @@ func (q *Queries) deadLetterGroups(
 				return nil, err
 			}
 			return causesOf(&g, reasons, f.Like), nil
-		}, deadLetterGroupsSQL, channels, f.ByKey, f.RoutingKey, stmt.OptionalTime(f.DiedAfter), stmt.OptionalTime(f.DiedBefore), most, cause, f.Limit, f.ByClass,
-			f.ByCause, f.Like)
-		found.Groups = largestGroups(divided, f.Limit)
+		}, deadLetterGroupsSQL, channels, f.ByKey, f.RoutingKey, stmt.OptionalTime(f.DiedAfter), stmt.OptionalTime(f.DiedBefore), most, cause, f.Limit+1, f.ByClass,
+			f.ByCause, f.Like, after.Messages, after.LastMessage)
+		found.Groups, found.Next = pageOfGroups(divided, after, f.Limit)
 		found.Complete = runs < most
 		took = time.Since(began)
 		return err
@@ -209,13 +239,20 @@ func (q *Queries) deadLetterGroups(
 	return found, took, err
 }
 
-func largestGroups(divided [][]DeadLetterGroup, limit int) []DeadLetterGroup {
-	groups := []DeadLetterGroup{}
-	for _, parts := range divided {
-		groups = append(groups, parts...)
-	}
-	slices.SortStableFunc(groups, func(a, b DeadLetterGroup) int {
+// pageOfGroups returns the largest groups that follow the given one, and the cursor of the next page.
+func pageOfGroups(divided [][]DeadLetterGroup, after *DeadLetterGroup, limit int) (page []DeadLetterGroup, next string) {
+	order := func(a, b DeadLetterGroup) int {
 		return cmp.Or(cmp.Compare(b.Messages, a.Messages), cmp.Compare(b.LastMessage, a.LastMessage))
-	})
-	return groups[:min(len(groups), limit)]
+	}
+	page = []DeadLetterGroup{}
+	for _, parts := range divided {
+		page = append(page, parts...)
+	}
+	page = slices.DeleteFunc(page, func(g DeadLetterGroup) bool { return order(g, *after) <= 0 })
+	slices.SortFunc(page, order)
+	if len(page) <= limit {
+		return page, ""
+	}
+	last := &page[limit-1]
+	return page[:limit], request.KeysetCursor{SortNumber: last.Messages, SortText: last.LastMessage.String()}.Encode(groupsCursorPrefix)
 }

@@ -47,7 +47,7 @@ func (c *Client) DeadLetters(ctx context.Context, queue string, f DeadLettersFil
 
 // DeadLetterGroupsFilter selects dead letters to count. The zero value selects those of all queues.
 type DeadLetterGroupsFilter struct {
-	DeadLettersFilter // its Cursor and NoPayload fields are ignored
+	DeadLettersFilter // its NoPayload field is ignored
 	Queue             string
 	ByKey             bool // whether to divide the groups by routing key
 	ByClass           bool // merge the groups that have the same error class; ignored if ByKey is set

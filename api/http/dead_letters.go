@@ -52,6 +52,7 @@ var groupDeadLettersDoc = operation{
 	query: deadLetterParameters(
 		queryParameter[string]("channel", "only dead letters of this queue; default: of all queues whose dead letters the user may see"),
 		queryParameter[string]("by", "reason (the default); cause: divides the groups by values that repeat, such as status codes; errorClass: ignores the details; routingKey: divides the groups by routing key, too"),
+		queryParameter[string]("cursor", "nextCursor of the page before"),
 		queryParameter[int]("limit", "maximum number of groups, 1 to 1000; default 100"),
 		queryParameter[string]("like", "id of a dead letter: only its group, which decides the channel; excludes reason and errorClass")),
 	responses: okResponses[api.DeadLetterGroups]("The groups."),
@@ -60,6 +61,7 @@ var groupDeadLettersDoc = operation{
 func (s *server) groupDeadLetters(c *call) (err error) {
 	q := &c.query
 	filter := queries.DeadLetterGroupsFilter{DeadLettersFilter: q.deadLettersFilter(), Queue: q.nonEmptyText("channel")}
+	filter.Cursor = q.text("cursor")
 	switch literal.Keyword(q.text("by"), "reason", "cause", "errorClass", "routingKey") {
 	case "cause":
 		filter.ByCause = true
@@ -105,7 +107,8 @@ func (s *server) groupDeadLetters(c *call) (err error) {
 		groups.Messages -= unlisted
 		return c.respond(http.StatusOK, groups)
 	}
-	if unlisted > 0 {
+	if found.Next != "" {
+		groups.NextCursor = c.cursorWithLogID(found.Next)
 		groups.Omitted = []api.Omission{omittedByLimit(len(found.Groups))}
 	}
 	errorQueues, err := s.Queries.ErrorQueueBacklogs(c.ctx(), filter.Queue)

@@ -149,6 +149,8 @@ func TestDeadLetterGroups(t *testing.T) {
 	require.Equal(t, []string{`bills 2 rejected "" ""`}, groups(admin, "channel=bills&detail=&errorClass="))
 	require.Equal(t, []string{`bills 6 rejected "card declined" "card"`}, groups(admin, "limit=1"))
 
+	admin.requireSameGroupsInPages("by=routingKey")
+
 	mails := admin.user("mails", "application", may("mails", "recover"))
 	require.Len(t, groups(mails, ""), 1)
 	mails.must(http.StatusForbidden, http.MethodGet, "/v1/dead-letters?channel=bills", "")
@@ -161,10 +163,32 @@ func TestDeadLetterGroups(t *testing.T) {
 	require.EqualValues(t, 2, read[api.PurgeDeadLettersResult](purged).Purged)
 	require.Equal(t, []string{`bills 4 rejected "card declined" "card"`, `bills 2 rejected "" ""`}, groups(admin, "channel=bills"))
 
-	for query, field := range map[string]string{"by=x": "by", "reason=bad": "reason", "detail=%00": "detail", "limit=0": "limit", "diedAfter=x": "diedAfter"} {
+	for query, field := range map[string]string{"by=x": "by", "reason=bad": "reason", "detail=%00": "detail", "limit=0": "limit", "diedAfter=x": "diedAfter", "cursor=x": "cursor"} {
 		require.Equal(t, field, admin.must(http.StatusUnprocessableEntity, http.MethodGet, "/v1/dead-letters?"+query, "").problem().Errors[0].Field)
 	}
 	require.Equal(t, domain.ChannelNotFound, admin.must(http.StatusNotFound, http.MethodGet, "/v1/dead-letters?channel=no", "").problem().Code)
+}
+
+// requireSameGroupsInPages checks that small pages have the groups of one large page, in its order, and each of them the total.
+func (s site) requireSameGroupsInPages(query string) {
+	s.t.Helper()
+	get := func(paging string) api.DeadLetterGroups {
+		return read[api.DeadLetterGroups](s.must(http.StatusOK, http.MethodGet, "/v1/dead-letters?"+query+paging, ""))
+	}
+	all := get("")
+	require.Greater(s.t, len(all.Groups), 3)
+	for _, limit := range []string{"&limit=1", "&limit=3"} {
+		page := get(limit)
+		groups := page.Groups
+		for page.NextCursor != "" {
+			require.NotEmpty(s.t, page.Omitted)
+			page = get(limit + "&cursor=" + page.NextCursor)
+			require.Equal(s.t, all.Messages, page.Messages)
+			groups = append(groups, page.Groups...)
+		}
+		require.Empty(s.t, page.Omitted)
+		require.Equal(s.t, all.Groups, groups, limit)
+	}
 }
 
 // Failure reasons that differ only in embedded values form one group of dead letters, and the group's text works as a
@@ -244,6 +268,7 @@ func TestDeadLetterCauses(t *testing.T) {
 		require.Len(t, got[g.Detail], int(g.Messages), g.Detail)
 	}
 	require.Equal(t, want, got)
+	s.requireSameGroupsInPages("by=cause")
 	for id, cause := range causeOf {
 		found := groups("by=cause&like=" + id.String())
 		require.Len(t, found, 1)

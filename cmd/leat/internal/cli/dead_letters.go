@@ -59,6 +59,7 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 	flags := cmd.Flags()
 	key := flags.StringP("key", "k", "", "only dead letters with this routing key")
 	limit := flags.IntP("limit", "n", 100, "show at most this many groups, 1 to 1000")
+	cursor := flags.String("cursor", "", "continue after the previous page")
 	byKey := flags.Bool("by-key", false, "also group by routing key")
 	byClass := flags.Bool("by-class", false, "group by error class, whatever the detail")
 	byCause := flags.Bool("by-cause", false, "divide the groups by values that repeat, such as status codes (default true for a table)")
@@ -83,7 +84,7 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 			return usageErrorf(cmd, "--limit must be from 1 to 1000")
 		}
 		filter := client.DeadLetterGroupsFilter{ByKey: *byKey, ByClass: *byClass}
-		filter.DeadLettersFilter = dead.toFilter(cmd, client.MessagesFilter{RoutingKey: flagIfSet(cmd, "key", key), Limit: *limit})
+		filter.DeadLettersFilter = dead.toFilter(cmd, client.MessagesFilter{RoutingKey: flagIfSet(cmd, "key", key), Cursor: *cursor, Limit: *limit})
 		if len(c.args) > 0 {
 			filter.Queue = c.args[0]
 		}
@@ -124,6 +125,7 @@ func deadLetterGroupRows(t *table, found *api.DeadLetterGroups) {
 	if !found.Complete {
 		t.row(fmt.Sprintf("there are more: only %d dead letters were counted", found.Messages))
 	}
+	addNextPageHint(t, found.NextCursor)
 }
 
 // groupCommandRows shows the commands that select exactly one group.
