@@ -7,6 +7,7 @@ import { address, call, type Refusal, type Schemas } from './api'
 import { queries, useGet } from './live'
 import { LogIn } from './log_in'
 import { Session, someChannel, useRights } from './rights'
+import { ValidAddress } from './ui/address'
 import { Dialogs } from './ui/dialog'
 import { lazy } from './ui/lazy'
 import { LogLabel } from './ui/log_label'
@@ -132,20 +133,22 @@ function Shell({ session }: { session: Schemas['Session'] }) {
           ))}
       </nav>
       <main id="main" tabIndex={-1}>
-        <Suspense fallback={<Loading />}>
-          <Switch location={isDecodable(path) ? path : '/nowhere'}>
-            {Object.entries(pages).map(([at, component]) => (
-              <Route key={at} path={at} component={component} />
-            ))}
-            <Route>
-              <Page title="There is no such page">
-                <p>
-                  The address <code>{path}</code> leads nowhere. <Link href="/">Go to the overview</Link>
-                </p>
-              </Page>
-            </Route>
-          </Switch>
-        </Suspense>
+        <ValidAddress>
+          <Suspense fallback={<Loading />}>
+            <Switch location={isDecodable(path) ? path : '/nowhere'}>
+              {Object.entries(pages).map(([at, component]) => (
+                <Route key={at} path={at} component={component} />
+              ))}
+              <Route>
+                <Page title="There is no such page">
+                  <p>
+                    The address <code>{path}</code> leads nowhere. <Link href="/">Go to the overview</Link>
+                  </p>
+                </Page>
+              </Route>
+            </Switch>
+          </Suspense>
+        </ValidAddress>
         <Working />
       </main>
     </>

@@ -16,6 +16,11 @@ export const rate = (n: number) => (n < 10 ? coarse.format(n) : brief(Math.round
 /** Writes "1 message" or "2 messages". */
 export const many = (n: number, noun: string, nouns = `${noun}s`) => `${count(n)} ${n === 1 ? noun : nouns}`
 
+const withoutCase = (text: string) => text.replaceAll('İ', 'i').toLowerCase().toUpperCase()
+
+/** Reports whether a text has a part in any case, by the broker's rule for the names of channels: Größe has GRÖSS. */
+export const contains = (text: string, part: string): boolean => withoutCase(text).includes(withoutCase(part))
+
 export function bytes(n: number): string {
   const units = ['bytes', 'kB', 'MB', 'GB', 'TB', 'PB']
   let unit = 0
@@ -63,6 +68,6 @@ export function moment(at: string | Date): string {
 export const timeField = {
   /** The bounds make a year invalid until it has all four digits. */
   attributes: { type: 'datetime-local', step: 1, min: '1000-01-01T00:00', max: '9999-12-31T23:59:59', required: true } as const,
-  read: (value: string) => (value ? new Date(value).toISOString() : undefined),
+  read: (value: string): string | undefined => new Date(value).toJSON() ?? undefined,
   write: (at: string | Date) => moment(at).replace(' ', 'T'),
 }

@@ -252,6 +252,15 @@ export async function runCommand(page: Page, name: string, announced: string | R
   await expect(dialog).toContainText(result)
 }
 
+/** The cells under some headings, in the tables of a page or in a part of them. */
+export function cellsOf(within: Page | Locator, ...headings: string[]): Locator {
+  const isUnder = (heading: string) => {
+    const th = `ancestor::table/thead/tr/th[.="${heading}"]`
+    return `(${th} and count(preceding-sibling::td) = count(${th}/preceding-sibling::*))`
+  }
+  return within.locator(`xpath=.//td[ancestor::tbody][${headings.map(isUnder).join(' or ')}]`)
+}
+
 /** The window of a small phone. */
 export const phone = { width: 360, height: 740 }
 

@@ -1,4 +1,4 @@
-import { eventually, expect, expectAccessible, expectFits, laptop, phone, test } from './broker'
+import { cellsOf, eventually, expect, expectAccessible, expectFits, laptop, phone, test } from './broker'
 
 test('a new channel appears in the list and in the graph', async ({ page, broker }) => {
   await broker.leat('channel', 'declare', 'topo.events', '--kind', 'exchange', '--type', 'fanout')
@@ -38,7 +38,7 @@ test('the bars of queues have one scale, and a phone shows their counts', async 
   }
   await page.setViewportSize(phone)
   await page.goto('/channels?search=depth.')
-  await expect(page.getByRole('row', { name: /depth.300/ }).locator('[data-label=Waiting]')).toHaveText('300')
+  await expect(cellsOf(page.getByRole('row', { name: /depth.300/ }), 'Waiting')).toHaveText('300')
   const widths = await page.locator('.level span').evaluateAll((bars) => bars.map((bar) => bar.clientWidth))
   expect(widths).toEqual([3, 60, 120])
   await expectFits(page)
@@ -62,7 +62,7 @@ test('the list shows consumers and rates, without a request for each channel', a
 
   await page.setViewportSize(laptop)
   await page.goto(`${broker.url}/channels`)
-  const cells = (name: string) => page.getByRole('row', { name }).locator('[data-label=Consumers], [data-label$="/s"]')
+  const cells = (name: string) => cellsOf(page.getByRole('row', { name }), 'Consumers', 'In/s', 'Out/s')
   const some = /^([5-9](\.\d)?|10)$/ // 600 messages in 60 to 120 seconds
   await expect(cells('orders')).toHaveText(['0', some, /^0\.[2-5]\d?$/])
   await expect(cells('events')).toHaveText(['', some, ''])
@@ -80,6 +80,29 @@ test('the list shows consumers and rates, without a request for each channel', a
   await broker.age('2 min')
   await expect(page.getByText('the statistics are more than a minute behind')).toBeVisible()
   await expect(cells('orders')).toHaveText(['0', '', ''])
+})
+
+test('filters find a name in any case, and what is paused', async ({ page, broker }) => {
+  const schedule = { cron: '0 0 29 2 *', channel: 'Größe.busy', payload: 1 }
+  await broker.api('POST', '/v1/config/apply', {
+    channels: { 'Größe.busy': {}, 'Größe.held': { policy: { paused: 'the bank is down' } }, 'Größe.trail': { kind: 'stream' } },
+    points: [{ stream: 'Größe.trail', point: 'sizes' }],
+    schedules: { 'Größe.busy': schedule, 'Größe.held': schedule },
+  })
+  await broker.api('PATCH', '/v1/streams/Größe.trail/points/sizes', { paused: 'migration' })
+  await broker.api('PATCH', '/v1/schedules/Größe.held', { paused: 'holidays' })
+  await page.goto('/schedules')
+  await page.getByLabel('Part of the name').fill('GRÖSS')
+  await expect(cellsOf(page, 'Name')).toHaveText(['Größe.busy', 'Größe.held'])
+  await page.getByLabel('State').selectOption('paused')
+  await expect(cellsOf(page, 'Name')).toHaveText(['Größe.held'])
+
+  await page.goto('/channels?search=GRÖ')
+  await expect(cellsOf(page, 'Name')).toHaveCount(3)
+  await page.getByLabel('State').selectOption('paused')
+  await expect(cellsOf(page, 'Name')).toHaveText([/held.*paused: the bank is down/, /trail.*1 point paused/])
+  await page.getByRole('link', { name: '1 point paused' }).click()
+  await expect(cellsOf(page, 'State')).toHaveText('paused: migration')
 })
 
 test('a name may have any characters', async ({ page, broker }) => {

@@ -1,4 +1,16 @@
-import { eventually, expect, expectAccessible, expectFits, expectUncut, hold, laptop, phone, runCommand, test } from './broker'
+import {
+  cellsOf,
+  eventually,
+  expect,
+  expectAccessible,
+  expectFits,
+  expectUncut,
+  hold,
+  laptop,
+  phone,
+  runCommand,
+  test,
+} from './broker'
 
 test('all that failed for the same reason: one, some, and the rest go back', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/bills', {})
@@ -32,9 +44,12 @@ test('all that failed for the same reason: one, some, and the rest go back', asy
   // Another client has already handled one of the dead letters.
   await expect(page.getByRole('checkbox', { name: /^Select message/ })).toHaveCount(2)
   await page.getByRole('checkbox', { name: 'Select all on this page' }).check()
+  const lists = '**/v1/queues/bills/dead-letters?*'
+  const [, release] = await Promise.all([page.waitForRequest(lists), hold(page, lists)]) // the page does not learn of it
   await broker.api('POST', '/v1/queues/bills/dead-letters/purge', { ids: [ids[1]] })
   await page.getByRole('button', { name: 'Recover 2 selected' }).click()
   await dialog.getByRole('button', { name: 'Recover 2 selected' }).click()
+  release()
   await expect(dialog).toContainText('1 dead letter recovered.')
   await expect(dialog.getByRole('row', { name: `${ids[1]} The message is not among the dead letters.` })).toBeVisible()
   await dialog.getByRole('button', { name: 'Close' }).click()
@@ -49,6 +64,54 @@ test('all that failed for the same reason: one, some, and the rest go back', asy
   expect(await counts()).toMatchObject({ ready: 2, dead: 0 })
   const { messages } = await broker.api('GET', '/v1/queues/bills.repair/messages')
   expect(messages).toMatchObject([{ originMessageId: ids[3], payload: { order: 4714 } }])
+})
+
+test('a selection lasts from page to page but not beyond its rows, and the count follows the list', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/paged', {})
+  const ids = await broker.publish('paged', ...Array.from({ length: 103 }, (_, n) => ({ routingKey: `key-${n}`, payload: n })))
+  const about = page.locator('header.title > p')
+  const button = (name: string) => page.getByRole('main').getByRole('button', { name, exact: true })
+  await page.goto('/dead-letters?channel=paged')
+  await expect(about).toHaveText('0 dead letters')
+  const release = await hold(page, '**/v1/dead-letters?*')
+  await broker.fail('paged', 1, { action: 'deadLetter' })
+  await expect(cellsOf(page, 'Message')).toHaveCount(1)
+  await expect(about).toHaveText('1 dead letter')
+  await expect(button('Purge all')).toBeEnabled()
+  await broker.fail('paged', 102, { action: 'deadLetter' })
+  await expect(about).toHaveText('more than 50 dead letters')
+  release()
+  await expect(about).toHaveText('103 dead letters')
+
+  await page.getByRole('link', { name: 'By routing key' }).click()
+  const keys = cellsOf(page.getByRole('table', { name: 'Groups of dead letters' }), 'Routing key')
+  await expect(keys).toHaveCount(100)
+  await page.getByRole('link', { name: 'Next page' }).first().click()
+  await expect(keys).toHaveText(['key-2', 'key-1', 'key-0'])
+  await page.getByRole('searchbox', { name: 'Routing key' }).fill('key-77')
+  await button('Filter').click()
+  await expect(keys).toHaveText(['key-77'])
+  await page.getByLabel('Select all on this page').check()
+  await page.getByRole('link', { name: 'Show every routing key' }).click()
+  await expect(button('Clear the selection')).toHaveCount(0)
+
+  const list = page.getByRole('region', { name: 'Messages' })
+  await page.getByLabel('Select all on this page').check()
+  await list.getByRole('link', { name: 'Next page' }).click()
+  await expect(list.getByText('50 selected, 50 not on this page')).toBeVisible()
+  await expect(button('Purge 50 selected')).toBeEnabled()
+  await expect(button('Purge all')).toBeDisabled()
+  await button('Clear the selection').click()
+  await list.getByRole('link', { name: 'Next page' }).click()
+  await page.getByLabel('Select all on this page').check()
+  await broker.api('POST', '/v1/queues/paged/dead-letters/purge', { ids: [ids[100]] })
+  await button('Purge 2 selected').click()
+  await broker.api('POST', '/v1/queues/paged/dead-letters/recover', { ids: ids.slice(101) })
+  await expect(page.getByRole('dialog')).toContainText('This has changed since you opened the dialog.')
+  await page.keyboard.press('Escape')
+  await expect(list.locator('.empty')).toHaveText('The list ends before this page.')
+  await list.getByRole('link', { name: 'First page' }).click()
+  await expect(cellsOf(list, 'Message')).toHaveCount(50)
 })
 
 test('on a phone, 300 times "order N not found" is one group, and is recovered as one', async ({ page, broker }) => {
@@ -248,6 +311,9 @@ test('more circuits than a list holds are counted, and closed by one request', a
   const commands: string[] = []
   page.on('request', (request) => request.method() === 'POST' && !request.postDataJSON().dryRun && commands.push(request.url()))
   await page.goto('/dead-letters?channel=tenants')
+  const circuits = page.getByRole('region', { name: 'Circuits', exact: true })
+  await circuits.getByRole('link', { name: 'Next page' }).click()
+  await expect(cellsOf(circuits, 'Routing key')).toHaveText(['tenant-1'])
   const dialog = page.getByRole('dialog')
   await page.getByRole('button', { name: 'Close all' }).click()
   await expect(dialog).toContainText('New messages of 3 routing keys')

@@ -1,6 +1,6 @@
 import { readFile } from 'node:fs/promises'
 import type { Page } from '@playwright/test'
-import { type Broker, expect, expectAccessible, expectFits, laptop, phone, runCommand, test } from './broker'
+import { type Broker, cellsOf, expect, expectAccessible, expectFits, laptop, phone, runCommand, test } from './broker'
 
 const movesTo = (deadLetterTo: string, more = {}) => ({ policy: { deadLetterTo, deadLetterKeep: false, ...more } })
 
@@ -101,7 +101,7 @@ test('an error queue lists where its messages failed, and returns them', async (
   await page.goto('/channels/all.errors')
   await runCommand(page, 'Return all', '2 messages will be returned', '2 messages returned: 1 to all.billing, 1 to all.parcels.')
   const staying = dialog.getByRole('table', { name: 'Messages that stay' })
-  await expect(staying.locator('[data-label=Staying]')).toHaveText(['1', '1'])
+  await expect(cellsOf(staying, 'Staying')).toHaveText(['1', '1'])
   await expect(staying.getByRole('row', { name: /all.keeps/ })).toContainText('recover')
   await expectFits(page)
   await expectAccessible(page)

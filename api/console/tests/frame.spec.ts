@@ -1,4 +1,4 @@
-import { eventually, expect, expectAccessible, hold, runCommand, slowDown, test } from './broker'
+import { cellsOf, eventually, expect, expectAccessible, expectLoaded, hold, runCommand, slowDown, test } from './broker'
 
 test('every page of the menu opens, has a title, and has no barriers', async ({ page, own: broker }) => {
   await broker.api('PUT', '/v1/channels/orders', {})
@@ -13,6 +13,37 @@ test('every page of the menu opens, has a title, and has no barriers', async ({ 
     await expect(page).toHaveTitle(`${name} · Leat`)
     await expectAccessible(page)
   }
+})
+
+test('an address with a wrong time or number says what is wrong, and leads on', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/addressed', {})
+  await page.goto('/')
+  const open = async (address: string) => {
+    await page.evaluate((address) => history.pushState(null, '', address), address)
+    await expectLoaded(page)
+  }
+  for (const [address, fault] of Object.entries({
+    '/channels/addressed?asOf=2027-13-45T00:00:00Z': 'asOf must be a time',
+    '/dead-letters?channel=addressed&asOf=2027-02-30T00:00:00Z': 'asOf must be a time',
+    '/find?text=a&until=2027-01-02T03:04:05+01:00': 'write + as %2B',
+    '/log?since=abc': 'since must be a time',
+    '/log?since=-1': 'since must be a time',
+    '/log?event=abc': 'event must be a whole number such as 42, not abc.',
+    '/log?event=99999999999999999999': 'event must be a whole number',
+    '/republish?ids=1,x': 'ids must be whole numbers',
+    '/channels/addressed?tab=reconcile&target=addressed&hours=1e99': 'hours must be a number',
+  })) {
+    await open(address)
+    await expect(page.getByRole('alert'), address).toContainText(fault)
+  }
+  await expectAccessible(page)
+  await page.getByRole('link', { name: 'Open the page without it' }).click()
+  await expect(page).toHaveURL('/channels/addressed?tab=reconcile&target=addressed')
+
+  await open('/log?since=2020-01-02&until=2999-01-02T03:04:05.5%2B01:00&event=')
+  await expect(page.getByLabel('From')).toHaveValue('2020-01-02T00:00')
+  await open('/channels/addressed?asOf=2020-01-02T00:00:00Z')
+  await expect(page.getByRole('alert')).toHaveText('There was no channel "addressed" at that moment.')
 })
 
 test('on a slow link, a page is busy until all its parts have loaded', async ({ page, broker }) => {
@@ -62,7 +93,7 @@ test('no page shows the state from before a command: after a reload, on the way 
     schedules: { yearly: { cron: '0 0 1 7 *', channel: 'reports', payload: 1 } },
   })
   // Nothing here retries, because a later poll would hide the fault.
-  const lastRun = () => page.locator('[data-label="Last run"]').textContent()
+  const lastRun = () => cellsOf(page, 'Last run').textContent()
   await page.goto(`${broker.url}/schedules`)
   expect(await lastRun()).toBe('never')
   await broker.api('POST', '/v1/schedules/yearly/run')
@@ -112,7 +143,7 @@ test('what has just happened does not lie in the future', async ({ page, broker 
     Object.assign(window, { setInterval: (tick: () => void, ms: number) => (ms === 10_000 ? 0 : plain(tick, ms)) })
   })
   await page.goto('/channels/clock')
-  const lastSeen = page.locator('[data-label="Last seen"]')
+  const lastSeen = cellsOf(page, 'Last seen')
   await expect(lastSeen).toHaveText(/^in /)
   await page.clock.setSystemTime(Date.now())
   await broker.publish('clock', { payload: 2 })

@@ -3,7 +3,7 @@
 import { globSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Page, Route } from '@playwright/test'
-import { type Broker, eventually, expect, expectLoaded, test } from './broker'
+import { type Broker, eventually, expect, expectLoaded, expectUncut, phone, test } from './broker'
 
 const source = (pattern: string): string[] =>
   globSync(join(import.meta.dirname, '../src', pattern)).map((file) => readFileSync(file, 'utf8'))
@@ -117,6 +117,21 @@ async function spoiled(
   await page.unrouteAll({ behavior: 'ignoreErrors' })
 }
 
+/** Checks that nothing is off to the side on a phone, and that each cell of a card has its own heading. */
+async function checkOnPhone(page: Page, view: string): Promise<void> {
+  const before = page.viewportSize() as typeof phone
+  await page.setViewportSize(phone)
+  await test.step(`${view} fits a phone`, () => expectUncut(page))
+  const mislabelled = await page.locator('.table tbody td:not(.lead, .whole, [colspan])').evaluateAll((cells) =>
+    (cells as HTMLTableCellElement[]).flatMap((cell) => {
+      const heading = cell.closest('table')?.rows[0]?.cells[cell.cellIndex]?.textContent
+      return getComputedStyle(cell, '::before').content === (heading ? `"${heading}"` : 'none') ? [] : cell.outerHTML
+    }),
+  )
+  expect.soft(mislabelled, view).toEqual([])
+  await page.setViewportSize(before)
+}
+
 /** Checks the lists that one request of a view loads, and returns their labels. */
 async function checkRequest(
   page: Page,
@@ -148,7 +163,10 @@ async function checkRequest(
   return loaded
 }
 
-test('every list tells an error from an empty result, and says what it leaves out', async ({ page, own: broker }) => {
+test('every list tells an error from an empty result, says what it leaves out, and fits a phone', async ({
+  page,
+  own: broker,
+}) => {
   test.slow()
   broker.token = (await broker.api('POST', '/v1/users', { name: 'ann', role: 'admin', token: true })).token
   await page.goto(broker.url)
@@ -176,6 +194,7 @@ test('every list tells an error from an empty result, and says what it leaves ou
     for (const tab of await page.locator('.tabs [aria-current]').allTextContents()) {
       seenTabs.add(tab)
     }
+    await checkOnPhone(page, view)
     const usual = { tables: await tablesOf(page), empties: await emptiesOf(page), items: await itemsOf(page) }
     for (const path of requested) {
       if (!checked.has(path) || usual.tables.some((label) => !covered.has(label))) {

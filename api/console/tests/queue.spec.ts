@@ -1,4 +1,4 @@
-import { eventually, expect, expectAccessible, expectFits, hold, phone, test } from './broker'
+import { cellsOf, eventually, expect, expectAccessible, expectFits, hold, phone, test } from './broker'
 
 test('a queue now: what it holds, who works on it, and the commands', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/now.orders', { mode: 'fifo', policy: { limit: { messages: 10 } } })
@@ -360,7 +360,7 @@ test('consumers keep their rows as they act, and an open dialog stays modal', as
   await rows.nth(1).getByRole('button', { name: 'Release' }).click()
   await rows.nth(1).evaluate((row) => row.parentNode?.insertBefore(row, row.nextSibling)) // as when a list is reordered
   await take('busy')
-  await expect(rows.locator('[data-label=Delivered]')).toHaveText(['1', '2', '1'])
+  await expect(cellsOf(rows, 'Delivered')).toHaveText(['1', '2', '1'])
   await expect(rows.locator('.lead')).toHaveText(['hung', 'busy', 'other'])
   await expect(page.locator('dialog:modal')).toContainText('It holds 2 messages now.')
 })
@@ -371,9 +371,8 @@ test("a consumer's messages in flight are listed without those of others", async
   await broker.api('POST', '/v1/queues/leased.jobs/poll', { max: 2, lease: '10m', consumer: 'billing' })
   await broker.api('POST', '/v1/queues/leased.jobs/poll', { max: 1, lease: '10m', consumer: 'mailer' })
   await page.goto('/channels/leased.jobs')
-  await page
-    .getByRole('row', { name: /^mailer/ })
-    .locator('[data-label="In flight"] a')
+  await cellsOf(page.getByRole('row', { name: /^mailer/ }), 'In flight')
+    .getByRole('link')
     .click()
   await expect(page.locator('tbody a.id')).toHaveText([String(ids[2])])
   await page.getByRole('searchbox', { name: 'Consumer' }).fill('')

@@ -1,11 +1,11 @@
 import { Suspense } from 'preact/compat'
 import { useEffect, useRef, useState } from 'preact/hooks'
-import { Link, useSearchParams } from 'wouter-preact'
+import { useSearchParams } from 'wouter-preact'
 import { address } from '../api'
 import { useGet } from '../live'
 import { useRights } from '../rights'
 import { lazy } from '../ui/lazy'
-import { Loading, Note, Page, Response, Tabs } from '../ui/page'
+import { Loading, Page, Response, Tabs } from '../ui/page'
 import { Past, useTime } from '../ui/past'
 import { channelPath, kindOf } from '../ui/value'
 
@@ -56,16 +56,6 @@ function Channel({ name }: { name: string }) {
     missing.current = channel.error?.status === 404
   }
   const hasPast = missing.current || channel.data?.kind === 'queue'
-  if (asOf && !/^\d{4}-.*T/.test(asOf)) {
-    return (
-      <Page title={name}>
-        <Note kind="bad">
-          The address has no time after asOf, such as 2026-01-02T15:04:05Z.{' '}
-          <Link href={channelPath(name)}>Look at {name} now</Link>
-        </Note>
-      </Page>
-    )
-  }
   return (
     <Page
       title={name}

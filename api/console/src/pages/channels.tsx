@@ -5,7 +5,7 @@ import { many } from '../format'
 import { useGet } from '../live'
 import { useRights } from '../rights'
 import { ChannelTable } from '../ui/channels'
-import { Filter, Filters } from '../ui/filters'
+import { Choice, Filter, Filters } from '../ui/filters'
 import { lazy } from '../ui/lazy'
 import { Loading, Note, OwnChannelsOnly, Page, Response, Tabs } from '../ui/page'
 import { Declare } from './declare'
@@ -31,6 +31,7 @@ export default function Channels() {
       <Filters>
         <Filter name="search" type="search" label="Part of the name" />
         {!graph && <Choice name="kind" label="Kind" none="all" of={kinds} />}
+        {!graph && <Choice name="paused" label="State" none="any" of={{ true: 'paused' }} />}
         {!graph && <Choice name="sort" label="Order" none="by name" of={orders} />}
       </Filters>
       {graph ? (
@@ -45,23 +46,11 @@ export default function Channels() {
   )
 }
 
-function Choice({ none, of, ...filter }: { name: string; label: string; none: string; of: Record<string, string> }) {
-  return (
-    <Filter {...filter}>
-      <option value="">{none}</option>
-      {Object.entries(of).map(([value, text]) => (
-        <option key={value} value={value}>
-          {text}
-        </option>
-      ))}
-    </Filter>
-  )
-}
-
 function List() {
   const [query] = useSearchParams()
-  const { search, kind, sort = 'name', cursor } = Object.fromEntries(query) as Record<string, string | undefined>
-  const input = { search, kind: kind as keyof typeof kinds, sort: sort as keyof typeof orders, cursor, limit: 50, rates: true }
+  const { search, kind, paused, sort = 'name', cursor } = Object.fromEntries(query) as Record<string, string | undefined>
+  const filter = { search, kind: kind as keyof typeof kinds, paused: paused === 'true' || undefined }
+  const input = { ...filter, sort: sort as keyof typeof orders, cursor, limit: 50, rates: true }
   const channels = useGet('/v1/channels', { query: input }, { every: 5 })
   return (
     <Response of={channels} paged>
@@ -70,7 +59,7 @@ function List() {
           <ChannelTable
             label="Channels"
             of={channels}
-            empty={search || kind ? 'There is no such channel.' : 'There is no channel yet. Declare one.'}
+            empty={Object.values(filter).some(Boolean) ? 'There is no such channel.' : 'There is no channel yet. Declare one.'}
           />
           {channels.length > 0 && <Legend of={channels} />}
           <p class="quiet">{many(total, 'channel')}</p>

@@ -5,15 +5,21 @@ import { useGet } from '../live'
 import { someChannel, useRights } from '../rights'
 import { ChannelInput, Command, Field } from '../ui/command'
 import { Response, Section } from '../ui/page'
+import { useCursor } from '../ui/paging'
 import { useTime } from '../ui/past'
-import { Table, useSelection } from '../ui/table'
+import { useSelection } from '../ui/selection'
+import { Table } from '../ui/table'
 import { Ago, ChannelLink, KeyName, MessageLink, State, Why } from '../ui/value'
 import { Close } from './circuits_close'
 
 type Circuit = Schemas['KeyCircuit']
 
 const useCircuits = (channel?: string, routingKey?: string, asOf?: string) =>
-  useGet('/v1/circuits', { query: { channel, routingKey, asOf, limit: 1000 } }, { every: asOf ? 0 : 10 })
+  useGet(
+    '/v1/circuits',
+    { query: { channel, routingKey, asOf, limit: 1000, cursor: useCursor('circuits') } },
+    { every: asOf ? 0 : 10 },
+  )
 
 const keyOf = ({ channel, routingKey }: Circuit) => JSON.stringify([channel, routingKey])
 
@@ -22,9 +28,8 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
   const may = useRights()
   const { asOf } = useTime()
   const circuits = useCircuits(channel, routingKey, asOf)
-  const { has, box, clear } = useSelection(keyOf)
+  const { selected, box, bar, clear } = useSelection(circuits, circuits.data?.circuits ?? [], keyOf, 'circuits')
   const selects = !asOf && may('recover', channel ?? someChannel)
-  const selected = circuits.data?.circuits.filter(has) ?? [] // only those that are listed, with their present counts
   return (
     <Section
       title="Circuits"
@@ -38,7 +43,7 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
         </>
       }
     >
-      <Response of={circuits} rest="Choose a queue or a routing key to see others.">
+      <Response of={circuits} paged="circuits">
         {({ circuits }) => (
           <Table
             stacked
@@ -105,6 +110,7 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
           </Table>
         )}
       </Response>
+      {bar()}
     </Section>
   )
 }

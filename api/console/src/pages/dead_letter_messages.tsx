@@ -1,52 +1,51 @@
 import type { VNode } from 'preact'
 import { useState } from 'preact/hooks'
-import { useSearchParams } from 'wouter-preact'
 import type { Schemas } from '../api'
-import { count, many } from '../format'
 import { useGet } from '../live'
 import { useRights } from '../rights'
 import { Download } from '../ui/download'
 import { ErrorQueues } from '../ui/forwarded'
 import { Response, Section } from '../ui/page'
+import { useCursor } from '../ui/paging'
+import { useTime } from '../ui/past'
 import { Beginning, Content } from '../ui/payload'
-import { Table, useSelection } from '../ui/table'
+import { useSelection } from '../ui/selection'
+import { Table } from '../ui/table'
 import { Ago, DeadKind, KeyName, MessageLink, Why } from '../ui/value'
 import { type Chosen, Purge, Recover } from './dead_letter_commands'
 
-export const most = 100 // maximum number of groups shown
-
-/** How many dead letters were counted. */
-export function Total({ of }: { of: Schemas['DeadLetterGroups'] }) {
-  return <>{of.complete ? many(of.messages, 'dead letter') : `more than ${count(of.messages)} dead letters`}</>
-}
-
 type DeadLetter = Schemas['StoredMessage']
 
-interface Selection {
+/** Fetches the page of the chosen dead letters that the address names, if a queue is among the choices. */
+export function useDeadLetters({ channel = '', ...filter }: Chosen) {
+  const { asOf } = useTime()
+  const query = { ...filter, asOf, limit: 50, payloadLimit: 300, cursor: useCursor() }
+  return useGet(
+    '/v1/queues/{name}/dead-letters',
+    { path: { name: channel }, query },
+    { every: asOf ? 0 : 10, enabled: !!channel },
+  )
+}
+
+interface Props {
   queue: string
   chosen: Chosen
-  /** Whether the page has counted no dead letters. */
+  page: ReturnType<typeof useDeadLetters>
+  /** Whether no page has a dead letter. */
   none: boolean
 }
 
 /** The chosen dead letters of a queue, and the commands for some or all of them. */
-export function Messages({ queue, chosen, none }: Selection) {
+export function Messages({ queue, chosen, page, none }: Props) {
   const may = useRights()
-  const [query] = useSearchParams()
+  const { asOf } = useTime()
   const { channel: _, ...filter } = chosen
-  const asOf = query.get('asOf') ?? undefined
-  const page = useGet(
-    '/v1/queues/{name}/dead-letters',
-    {
-      path: { name: queue },
-      query: { ...filter, asOf, limit: 50, payloadLimit: 300, cursor: query.get('cursor') ?? undefined },
-    },
-    { every: asOf ? 0 : 10 },
-  )
-  const { selected, box, clear } = useSelection((letter: DeadLetter) => letter.messageId)
+  const { selected, box, bar, clear } = useSelection(page, page.data?.deadLetters ?? [], (letter) => letter.messageId)
   const why = !chosen.reason || chosen.detail === undefined || chosen.detail.includes('*') // whether the listed messages can have different reasons
   const selects = !asOf && may('recover', queue)
-  const selection = { queue, chosen, ids: selected.map(({ messageId }) => messageId), disabled: none, done: clear }
+  // These are separate commands, so that the one for a selection never turns into the one for all.
+  const all = { queue, chosen, ids: [], disabled: none || selected.length > 0 }
+  const some = { queue, chosen, ids: selected.map(({ messageId }) => messageId), done: clear }
   return (
     <Section
       title="Messages"
@@ -57,15 +56,14 @@ export function Messages({ queue, chosen, none }: Selection) {
             route="/v1/queues/{name}/dead-letters"
             input={{ path: { name: queue }, query: { ...filter, asOf } }}
           />
-          <Recover {...selection} />
-          <Purge {...selection} />
+          <Recover {...all} />
+          <Purge {...all} />
         </>
       }
     >
       <Response of={page} paged>
         {({ deadLetters, errorQueues }) => (
           <Table
-            stacked
             label="Dead letters"
             head={[
               ...(selects ? [box('Select all on this page', deadLetters)] : []),
@@ -88,6 +86,12 @@ export function Messages({ queue, chosen, none }: Selection) {
           </Table>
         )}
       </Response>
+      {bar(
+        <>
+          <Recover {...some} />
+          <Purge {...some} />
+        </>,
+      )}
     </Section>
   )
 }
@@ -99,19 +103,17 @@ function Row({ of, why, select }: { of: DeadLetter; why: boolean; select?: VNode
     <>
       <tr>
         {select && <td class="pick">{select}</td>}
-        <td data-label="Message">
+        <td>
           <MessageLink id={of.messageId} />
         </td>
-        <td data-label="Routing key">
+        <td>
           <KeyName of={of.routingKey} />
         </td>
-        <td data-label="Failed">
+        <td>
           {of.diedAt && <Ago at={of.diedAt} />}
           <DeadKind of={of} />
         </td>
-        <td data-label="Attempts" class="number">
-          {of.attempts}
-        </td>
+        <td class="number">{of.attempts}</td>
         {why && (
           <td class="whole">
             <Why of={of} />

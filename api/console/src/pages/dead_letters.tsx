@@ -1,16 +1,19 @@
+import { useEffect, useState } from 'preact/hooks'
 import { Link, Redirect, useSearchParams } from 'wouter-preact'
 import { address, type Schemas } from '../api'
-import { count, moment } from '../format'
+import { count, many, moment } from '../format'
 import { useGet } from '../live'
+import { Filter, Filters } from '../ui/filters'
 import { messagesPath } from '../ui/forwarded'
 import { Empty } from '../ui/listing'
 import { OwnChannelsOnly, Page, Response, Section, Tabs } from '../ui/page'
-import { Past } from '../ui/past'
+import { useCursor } from '../ui/paging'
+import { Past, useTime } from '../ui/past'
 import { Facts, Table } from '../ui/table'
 import { Ago, ChannelLink, KeyName, Trace, Why } from '../ui/value'
 import { Circuits } from './circuits'
 import type { Chosen } from './dead_letter_commands'
-import { Messages, most, Total } from './dead_letter_messages'
+import { Messages, useDeadLetters } from './dead_letter_messages'
 
 const names = ['channel', 'reason', 'detail', 'errorClass', 'routingKey'] as const
 
@@ -44,14 +47,14 @@ function DeadLetters() {
   const [query] = useSearchParams()
   const chosen: Chosen = Object.fromEntries(names.filter((name) => query.has(name)).map((name) => [name, query.get(name)]))
   const { channel, routingKey } = chosen
-  const asOf = query.get('asOf') ?? undefined
+  const { asOf } = useTime()
   const view = (['errorClass', 'routingKey', 'circuits'] as const).find((v) => v === query.get('by'))
   const circuits = view === 'circuits'
   const by = circuits ? undefined : (view ?? ('cause' as const))
-  const input = { query: { ...chosen, by, limit: most } }
-  const groups = useGet('/v1/dead-letters', input, { every: 30, enabled: !asOf && !circuits })
+  const page = useDeadLetters(circuits ? {} : chosen)
+  const { groups, total } = useCounts({ ...chosen, by }, page, !asOf && !circuits)
   return (
-    <Page title="Dead letters" about={!circuits && groups.data && <Total of={groups.data} />}>
+    <Page title="Dead letters" about={total && `${total.complete ? '' : 'more than '}${many(total.messages, 'dead letter')}`}>
       {asOf && channel ? (
         <Past of={channel} />
       ) : (
@@ -65,25 +68,50 @@ function DeadLetters() {
           ]}
         />
       )}
-      <Filters chosen={chosen} by={view} />
+      {(view === 'routingKey' || circuits) && (
+        <Filters label="Filter">
+          <Filter name="routingKey" type="search" label="Routing key" />
+        </Filters>
+      )}
+      <Choices chosen={chosen} by={view} />
       {!asOf && !circuits && (
-        <Response of={groups}>{(data) => <Groups of={data} chosen={chosen} byClass={by === 'errorClass'} />}</Response>
+        <Response of={groups} paged="groups">
+          {(data) => <Groups of={data} chosen={chosen} byClass={by === 'errorClass'} />}
+        </Response>
       )}
       {!channel && !circuits && !!groups.data?.messages && (
         <p class="quiet">Choose a group to list its dead letters, to recover or purge them, or for Download CSV.</p>
       )}
       {!asOf && !circuits && <InErrorQueues of={groups.data?.errorQueues} />}
-      {channel && !circuits && (
-        <Messages key={query.toString()} queue={channel} chosen={chosen} none={groups.data?.messages === 0} />
-      )}
+      {channel && !circuits && <Messages queue={channel} chosen={chosen} page={page} none={total?.messages === 0} />}
       {(channel || circuits) && <Circuits channel={channel} routingKey={routingKey} />}
       {!channel && <OwnChannelsOnly />}
     </Page>
   )
 }
 
+type Total = Pick<Schemas['DeadLetterGroups'], 'messages' | 'complete'>
+
+/**
+ * Fetches the groups, and says how many dead letters there are. Counting can take a second, so it is repeated less often
+ * than the list of messages. Where that list contradicts the count, the list decides until the count has caught up.
+ */
+function useCounts(query: Chosen & { by?: string }, page: ReturnType<typeof useDeadLetters>, enabled: boolean) {
+  const later = useCursor()
+  const list = page.isPlaceholderData ? undefined : page.data
+  const listed: Total | undefined = list && { messages: list.deadLetters.length, complete: !later && !list.nextCursor }
+  const contradicts = (counted?: Total): boolean =>
+    !!listed && !!counted && (listed.complete ? counted.messages !== listed.messages : counted.messages < listed.messages)
+  const [behind, setBehind] = useState(false)
+  const input = { query: { ...query, cursor: useCursor('groups') } }
+  const groups = useGet('/v1/dead-letters', input, { every: behind ? 2 : 30, enabled })
+  const counted = enabled ? groups.data : undefined
+  useEffect(() => setBehind(contradicts(counted)))
+  return { groups, total: listed?.complete || contradicts(counted) ? listed : counted }
+}
+
 /** The active filters from the URL. Each can be removed. */
-function Filters({ chosen, by }: { chosen: Chosen; by?: string }) {
+function Choices({ chosen, by }: { chosen: Chosen; by?: string }) {
   const { channel, routingKey, ...why } = chosen
   const filters = [
     channel !== undefined && { name: 'Queue', value: channel, rest: { ...chosen, channel: undefined } },
@@ -118,7 +146,7 @@ function Filters({ chosen, by }: { chosen: Chosen; by?: string }) {
 function InErrorQueues({ of = [] }: { of?: Schemas['ErrorQueue'][] }) {
   return of.length === 0 ? null : (
     <Section title="Error queues">
-      <Table stacked label="Queues with messages that have failed elsewhere" head={['Queue', '#Messages']} empty="">
+      <Table label="Queues with messages that have failed elsewhere" head={['Queue', '#Messages']} empty="">
         {of.map(({ queue, messages, notForwarded = 0 }) => (
           <tr key={queue}>
             <td class="lead">
@@ -126,9 +154,7 @@ function InErrorQueues({ of = [] }: { of?: Schemas['ErrorQueue'][] }) {
                 {queue}
               </Link>
             </td>
-            <td data-label="Messages" class="number">
-              {count(messages - notForwarded)}
-            </td>
+            <td class="number">{count(messages - notForwarded)}</td>
           </tr>
         ))}
       </Table>
@@ -138,17 +164,16 @@ function InErrorQueues({ of = [] }: { of?: Schemas['ErrorQueue'][] }) {
 
 function Groups({ of, chosen, byClass }: { of: Schemas['DeadLetterGroups']; chosen: Chosen; byClass: boolean }) {
   const [only] = of.groups
-  if (only && of.groups.length === 1 && chosen.channel && chosen.reason) {
+  if (only?.messages === of.messages && chosen.channel && chosen.reason) {
     return <OneGroup of={only} />
   }
-  if (!only && chosen.channel) {
+  if (of.messages === 0 && chosen.channel) {
     return null // the message list shows the empty state
   }
   const keys = only?.routingKey !== undefined
   return (
     <>
       <Table
-        stacked
         label="Groups of dead letters"
         head={[...(keys ? ['Routing key'] : []), 'Reason', 'Queue', '#Messages', 'Latest']}
         empty={Object.keys(chosen).length > 0 ? 'There are no such dead letters now.' : 'There are no dead letters.'}
@@ -159,7 +184,7 @@ function Groups({ of, chosen, byClass }: { of: Schemas['DeadLetterGroups']; chos
           return (
             <tr key={to}>
               {keys && (
-                <td data-label="Routing key">
+                <td>
                   <KeyName of={routingKey} />
                 </td>
               )}
@@ -168,13 +193,11 @@ function Groups({ of, chosen, byClass }: { of: Schemas['DeadLetterGroups']; chos
                   <Why of={group} />
                 </Link>
               </td>
-              <td data-label="Queue">
+              <td>
                 <ChannelLink name={channel} />
               </td>
-              <td data-label="Messages" class="number">
-                {count(group.messages)}
-              </td>
-              <td data-label="Latest">
+              <td class="number">{count(group.messages)}</td>
+              <td>
                 <Ago at={group.lastAt} />
               </td>
             </tr>

@@ -43,7 +43,6 @@ export function Consumers({ of: channel, holdsFailures }: { of: string; holdsFai
         {({ consumers }) => (
           <>
             <Table
-              stacked
               label="Consumers"
               head={[
                 'Consumer',
@@ -66,30 +65,20 @@ export function Consumers({ of: channel, holdsFailures }: { of: string; holdsFai
                       {c.consumer || 'not known'}
                     </Link>
                   </td>
-                  <td data-label="Connected from">
+                  <td>
                     {c.connections && (c.connections[1] ? many(c.connections.length, 'connection') : c.connections[0]?.client)}
                   </td>
-                  <td data-label="Prefetch" class="number">
-                    {[...new Set(c.connections?.map((one) => count(one.prefetch)))].join(', ')}
-                  </td>
-                  <td data-label="Last seen">
+                  <td class="number">{[...new Set(c.connections?.map((one) => count(one.prefetch)))].join(', ')}</td>
+                  <td>
                     <Ago at={c.lastSeen} />
                   </td>
-                  <td data-label="In flight" class="number">
-                    {c.inFlight ? <Link href={inFlightOf(c)}>{count(c.inFlight)}</Link> : c.inFlight}
-                  </td>
-                  <td data-label="Since">
+                  <td class="number">{c.inFlight ? <Link href={inFlightOf(c)}>{count(c.inFlight)}</Link> : c.inFlight}</td>
+                  <td>
                     {c.heldSince && <Ago at={c.heldSince} />} {c.oldestMessageId && <MessageLink id={c.oldestMessageId} />}
                   </td>
-                  <td data-label="Delivered" class="number">
-                    {brief(c.delivered)}
-                  </td>
-                  <td data-label="Acked" class="number">
-                    {brief(c.acked)}
-                  </td>
-                  <td data-label="Failed" class="number">
-                    {brief(c.failed)}
-                  </td>
+                  <td class="number">{brief(c.delivered)}</td>
+                  <td class="number">{brief(c.acked)}</td>
+                  <td class="number">{brief(c.failed)}</td>
                   <td class="whole">
                     <div class="actions">
                       <Relieve of={c} verb="release" />

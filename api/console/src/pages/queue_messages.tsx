@@ -54,7 +54,6 @@ export default function QueueMessages({ channel }: { channel: Schemas['Channel']
       <Response of={page} paged>
         {({ messages }) => (
           <Table
-            stacked
             label={`Messages of ${name}`}
             head={['Message', 'Routing key', 'State', 'Details', ...(asOf ? ['Now'] : []), 'Published', '#Attempts', 'Payload']}
             empty={
@@ -66,29 +65,27 @@ export default function QueueMessages({ channel }: { channel: Schemas['Channel']
           >
             {messages.map((message) => (
               <tr key={message.messageId}>
-                <td data-label="Message">
+                <td>
                   <MessageLink id={message.messageId} />
                 </td>
-                <td data-label="Routing key">
+                <td>
                   <KeyName of={message.routingKey} />
                 </td>
-                <td data-label="State">
+                <td>
                   <State of={message.state} />
                 </td>
                 <td class="whole">
                   <Details of={message} />
                 </td>
                 {asOf && (
-                  <td data-label="Now">
+                  <td>
                     <Now id={message.messageId} />
                   </td>
                 )}
-                <td data-label="Published">
+                <td>
                   <Ago at={message.publishedAt} />
                 </td>
-                <td data-label="Attempts" class="number">
-                  {message.attempts}
-                </td>
+                <td class="number">{message.attempts}</td>
                 <td class="rest whole">
                   <span class="fold">
                     <Beginning of={message} />

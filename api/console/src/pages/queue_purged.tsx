@@ -7,7 +7,8 @@ import { useRights } from '../rights'
 import { dataOf, type Event, sizeOf } from '../ui/event'
 import { Filter, Filters } from '../ui/filters'
 import { Response, Section } from '../ui/page'
-import { Table, useSelection } from '../ui/table'
+import { useSelection } from '../ui/selection'
+import { Table } from '../ui/table'
 import { MessageLink } from '../ui/value'
 import { Restore } from './restore'
 
@@ -61,11 +62,11 @@ export default function QueuePurged({ channel: { name } }: { channel: Schemas['C
     queryFn: ({ signal }) => search(name, filter, signal),
   })
   const rows = purgesOf(purges.data?.events ?? [])
-  const { has, box, select, clear } = useSelection(([first]: Purge) => first.position)
+  const { selected: chosen, box, bar, select, clear } = useSelection(purges, rows, ([first]) => first.position)
   // The link Undo says how many messages its command has removed. The latest such purge is that one.
   const undone = rows.find((purge) => messagesIn(purge) === Number(filter.undo))
   useEffect(() => select(undone ? [undone] : []), [undone?.[0].position])
-  const selected = rows.filter(has).flat()
+  const selected = chosen.flat()
   const messages = messagesIn(selected)
   const selects = may('recover', name)
   return (
@@ -118,6 +119,7 @@ export default function QueuePurged({ channel: { name } }: { channel: Schemas['C
           </Table>
         )}
       </Response>
+      {bar()}
     </Section>
   )
 }

@@ -1,10 +1,10 @@
 import { Link, useSearchParams } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
-import { moment } from '../format'
+import { contains, moment } from '../format'
 import { useGet } from '../live'
 import { useRights } from '../rights'
 import { Command, withWarning } from '../ui/command'
-import { Filter, Filters } from '../ui/filters'
+import { Choice, Filter, Filters } from '../ui/filters'
 import { Destination } from '../ui/forwarded'
 import { Note, OwnChannelsOnly, Page, Response } from '../ui/page'
 import { Pause } from '../ui/pause'
@@ -22,27 +22,27 @@ export default function SchedulesPage() {
     <Page title="Schedules" about="A schedule publishes a message whenever it is due.">
       <Filters>
         <Filter name="search" type="search" label="Part of the name" />
+        <Choice name="paused" label="State" none="any" of={{ true: 'paused' }} />
       </Filters>
-      <Schedules search={query.get('search') ?? ''} />
+      <Schedules search={query.get('search') ?? ''} paused={query.get('paused') === 'true'} />
       <OwnChannelsOnly />
     </Page>
   )
 }
 
 /** The schedules of one channel or of all, with their last and next runs. */
-export function Schedules({ channel, search = '' }: { channel?: string; search?: string }) {
+export function Schedules({ channel, search = '', paused }: { channel?: string; search?: string; paused?: boolean }) {
   const schedules = useGet('/v1/schedules', { query: { lastRun: true } }, { every: 10 })
   const wanted = (one: Schedule): boolean =>
-    (!channel || one.channel === channel) && one.schedule.toLowerCase().includes(search.toLowerCase())
+    (!channel || one.channel === channel) && contains(one.schedule, search) && (!paused || !!one.paused)
   return (
     <Response of={schedules}>
       {({ schedules }) => (
         <Table
-          stacked
           label="Schedules"
           head={['Name', 'When', 'Channel', 'Last run', 'Outcome', 'Next run', '']}
           empty={
-            search ? (
+            search || paused ? (
               'There is no such schedule.'
             ) : (
               <>
@@ -70,14 +70,14 @@ function Row({ of }: { of: Schedule }) {
       <td class="lead">
         <span class="name">{schedule}</span>
       </td>
-      <td data-label="When">
+      <td>
         <span class="name">{cron}</span> <small>{zone}</small>
         {overlap === 'skip' && <div class="quiet">skips overlapping runs</div>}
       </td>
-      <td data-label="Channel">
+      <td>
         <ChannelLink name={channel} />
       </td>
-      <td data-label="Last run">
+      <td>
         {ranAt ? <Ago at={ranAt} /> : may('read', channel) ? 'never' : 'not known'}
         {lastRun?.manual && <div class="quiet">by {lastRun.actor || 'hand'}</div>}
       </td>
@@ -97,7 +97,7 @@ function Row({ of }: { of: Schedule }) {
         )}
         {lastRun && <Outcome of={lastRun} />}
       </td>
-      <td data-label="Next run">{paused ? 'paused' : next[0] ? <Ago at={next[0]} /> : 'never'}</td>
+      <td>{paused ? 'paused' : next[0] ? <Ago at={next[0]} /> : 'never'}</td>
       <td class="whole">
         <div class="actions">
           <RunNow of={of} />

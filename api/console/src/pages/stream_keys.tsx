@@ -4,31 +4,27 @@ import { moment } from '../format'
 import { useGet } from '../live'
 import { Filter, Filters } from '../ui/filters'
 import { Note, Response, Section } from '../ui/page'
+import { Pages, useCursor } from '../ui/paging'
 import { Beginning, HeaderLine } from '../ui/payload'
-import { Pages, Table } from '../ui/table'
+import { Table } from '../ui/table'
 import { KeyName, MessageLink } from '../ui/value'
-
-interface Listing {
-  name: string
-  cursor?: string
-}
 
 /** The routing keys of a versioned stream, or the timeline of one of them. */
 export default function StreamKeys({ channel }: { channel: Schemas['Channel'] }) {
   const [query] = useSearchParams()
   const key = query.get('key')
-  const listing = { name: channel.name, cursor: query.get('cursor') ?? undefined }
   return (
     <>
       <Filters label="Show">
         <Filter name="key" label="Routing key" />
       </Filters>
-      {key === null ? <Keys {...listing} /> : <Timeline {...listing} routingKey={key} />}
+      {key === null ? <Keys name={channel.name} /> : <Timeline name={channel.name} routingKey={key} />}
     </>
   )
 }
 
-function Keys({ name, cursor }: Listing) {
+function Keys({ name }: { name: string }) {
+  const cursor = useCursor()
   const page = useGet('/v1/streams/{name}/keys', { path: { name }, query: { cursor } }, { every: 10 })
   return (
     <Response of={page} paged>
@@ -36,7 +32,7 @@ function Keys({ name, cursor }: Listing) {
         <Table label="Keys" head={['Key', 'Version', 'Last message', 'Published', 'Payload']} empty="The stream has no keys yet.">
           {keys.map(({ routingKey, version, message }) => (
             <tr key={routingKey}>
-              <td>
+              <td class="lead">
                 <Link href={`?${new URLSearchParams({ tab: 'keys', key: routingKey })}`}>
                   <KeyName of={routingKey} />
                 </Link>
@@ -51,8 +47,9 @@ function Keys({ name, cursor }: Listing) {
   )
 }
 
-function Timeline({ name, cursor, routingKey }: Listing & { routingKey: string }) {
-  const query = { routingKey, backwards: true, from: Number(cursor) || undefined }
+function Timeline({ name, routingKey }: { name: string; routingKey: string }) {
+  const from = Number(useCursor('version')) || undefined
+  const query = { routingKey, backwards: true, from }
   const page = useGet('/v1/streams/{name}/keys/{key}', { path: { name, key: '-' }, query }, { every: 5 })
   return (
     <Response of={page}>
@@ -70,7 +67,11 @@ function Timeline({ name, cursor, routingKey }: Listing & { routingKey: string }
                 {from === to ? `Version ${from} was` : `Versions ${from} to ${to} were`} lost in a gap of the log.
               </Note>
             ))}
-          <Table label="Timeline" head={['Version', 'Message', 'Published', 'Payload']} empty="The key has no messages.">
+          <Table
+            label="Timeline"
+            head={['Version', 'Message', 'Published', 'Payload']}
+            empty={from ? `The key has no messages up to version ${from}.` : 'The key has no messages.'}
+          >
             {messages.map((message) => (
               <tr key={message.offset}>
                 <td>{message.version}</td>
@@ -79,7 +80,7 @@ function Timeline({ name, cursor, routingKey }: Listing & { routingKey: string }
             ))}
           </Table>
           {first > 1 && <p>Retention has removed the versions below {first}.</p>}
-          <Pages next={next?.toString()} />
+          <Pages name="version" next={next?.toString()} />
         </Section>
       )}
     </Response>

@@ -36,7 +36,7 @@ export default function StreamPoints({ channel }: { channel: Schemas['Channel'] 
               >
                 {points.map((p) => (
                   <tr key={p.point}>
-                    <td>
+                    <td class="lead">
                       <Link
                         href={address(channelPath(channel.name), { query: { tab: 'points', point: p.point } })}
                         class="name"
@@ -128,7 +128,7 @@ function Detail({ point }: { point: Point }) {
             {point.stoppedAt
               ? `The readers get offset ${count(point.stoppedAt.offset)} again. If it still fails, the point stops again.`
               : point.paused
-                ? `The readers get the ${many(point.lag, 'message')} that they are behind.`
+                ? `The readers continue at offset ${count(point.next)}, with ${many(point.lag, 'message')} to read.`
                 : 'The readers stay connected and can commit, but get no messages until somebody resumes the point.'}
           </Pause>
           <Skip point={point} />

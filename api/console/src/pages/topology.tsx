@@ -1,7 +1,7 @@
 import { useEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import { address, type Schemas } from '../api'
-import { brief, count, many } from '../format'
+import { brief, contains, count, many } from '../format'
 import { useGet } from '../live'
 import { Arrowhead, arrange, height, width } from '../ui/graph'
 import { Empty } from '../ui/listing'
@@ -29,7 +29,7 @@ export default function Topology({ search, around }: { search?: string; around?:
   const query = search ? { search } : { around }
   const graph = useGet('/v1/topology', { query: { ...query, limit: most } }, { every: 10 })
   const observed = useGet('/v1/flows', {}, { every: 30 })
-  const wanted = (name: string) => name === query.around || (!!search && name.toLowerCase().includes(search.toLowerCase()))
+  const wanted = (name: string) => name === query.around || (!!search && contains(name, search))
   const flows = graph.data ? selectFlows(observed.data?.flows ?? [], graph.data, most, search || around ? wanted : undefined) : []
   return (
     <>

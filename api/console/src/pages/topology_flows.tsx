@@ -38,19 +38,17 @@ export function ObservedFlows({ of: flows }: { of: Observed[] }) {
   return (
     <Section title="Observed flows">
       <p class="quiet">Where messages have caused others in the last 7 days, the busiest first.</p>
-      <Table label="Observed flows" head={['Cause and effect', '#Messages', 'Latest', 'Example']} most={20} stacked>
+      <Table label="Observed flows" head={['Cause and effect', '#Messages', 'Latest', 'Example']} most={20}>
         {flows.map((f) => (
           <tr key={`${f.source} ${f.target}`}>
             <td class="lead">
               <ChannelLink name={f.source} /> → <ChannelLink name={f.target} />
             </td>
-            <td class="number" data-label="Messages">
-              {count(f.messages)}
-            </td>
-            <td data-label="Latest">
+            <td class="number">{count(f.messages)}</td>
+            <td>
               <Ago at={f.lastAt} />
             </td>
-            <td data-label="Example">
+            <td>
               <MessageLink id={f.lastMessageId} />
             </td>
           </tr>

@@ -5,6 +5,7 @@ import { timeField } from '../format'
 import { Field } from './command'
 import { Parts, useOutdated, useOutdatedParts } from './outdated'
 import { Note } from './page'
+import { withoutCursors } from './paging'
 
 interface FiltersProps {
   /** The text of the button. Without a button, changes take effect at once. */
@@ -31,8 +32,8 @@ export function Filters({ label, children, more, result, onSubmit }: FiltersProp
           onSubmit?.()
           const fields = [...event.currentTarget.elements] as HTMLInputElement[]
           setQuery(
-            (query) => {
-              query.delete('cursor')
+            (before) => {
+              const query = withoutCursors(before)
               for (const { name, type, value } of fields.filter((field) => field.name)) {
                 const text = parameterOf(type, value)
                 text ? query.set(name, text) : query.delete(name)
@@ -57,6 +58,9 @@ export function Filters({ label, children, more, result, onSubmit }: FiltersProp
 }
 
 const parameterOf = (type: string, value: string) => (type === 'datetime-local' && timeField.read(value)) || value.trim()
+
+/** Keeps a field from submitting what no address may have. */
+const bounds: Record<string, object> = { 'datetime-local': { ...timeField.attributes, required: false }, number: { min: 0 } }
 
 interface FilterProps {
   /** The name of the query parameter. */
@@ -103,7 +107,21 @@ export function Filter({ name, label, hint, type = 'text', children, ...more }: 
   // Preact's types pair each type of input with its ARIA roles, and so accept no union of types.
   return (
     <Field name={label} hint={hint}>
-      <input name={name} type={type as 'text'} step={1} value={text} onInput={read} onKeyUp={read} {...more} />
+      <input name={name} type={type as 'text'} {...bounds[type]} value={text} onInput={read} onKeyUp={read} {...more} />
     </Field>
+  )
+}
+
+/** A choice of a Filters. none is the text of the option that leaves its parameter out. */
+export function Choice({ none, of, ...filter }: { name: string; label: string; none: string; of: Record<string, string> }) {
+  return (
+    <Filter {...filter}>
+      <option value="">{none}</option>
+      {Object.entries(of).map(([value, text]) => (
+        <option key={value} value={value}>
+          {text}
+        </option>
+      ))}
+    </Filter>
   )
 }

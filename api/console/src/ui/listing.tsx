@@ -14,15 +14,19 @@ export interface Incomplete {
 }
 
 /** How much of the present state the surrounding response has shown. */
-const Extent = createContext<'nothing' | 'part' | 'all'>('nothing')
+const Extent = createContext<'nothing' | 'part' | 'later' | 'all'>('nothing')
 
 /** Retention and rights only bound what can be asked. Whatever else is omitted may belong to the list. */
 const isPart = ({ nextCursor, complete, missing, omitted = [] }: Incomplete): boolean =>
   !!nextCursor || complete === false || !!missing || omitted.some(({ reason }) => !['retention', 'rights'].includes(reason))
 
-/** Tells the lists among its children what they rest on. There is no response while a request runs, or after it has failed. */
-export function Listing({ of: response, children }: { of?: Incomplete; children: ComponentChildren }) {
-  return <Extent.Provider value={!response ? 'nothing' : isPart(response) ? 'part' : 'all'}>{children}</Extent.Provider>
+/**
+ * Tells the lists among its children what they rest on. There is no response while a request runs, or after it has failed.
+ * With later, the response is a page after the first.
+ */
+export function Listing({ of: response, later, children }: { of?: Incomplete; later?: boolean; children: ComponentChildren }) {
+  const extent = !response ? 'nothing' : isPart(response) ? 'part' : later ? 'later' : 'all'
+  return <Extent.Provider value={extent}>{children}</Extent.Provider>
 }
 
 /** Says that a list is empty, as far as that is known. */
@@ -31,7 +35,12 @@ export function Empty({ children }: { children?: ComponentChildren }) {
   if (!children || extent === 'nothing') {
     return null
   }
-  return <p class="empty">{extent === 'part' ? 'Nothing was found so far, but only a part was read.' : children}</p>
+  const texts = {
+    part: 'Nothing was found so far, but only a part was read.',
+    later: 'The list ends before this page.',
+    all: children,
+  }
+  return <p class="empty">{texts[extent]}</p>
 }
 
 /** Follows a list that was cut. The children say how to see the rest. */

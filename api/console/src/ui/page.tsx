@@ -10,7 +10,7 @@ import { useRights } from '../rights'
 import { Age, Ages, useAges, useDated } from './age'
 import { type Incomplete, Listing, More } from './listing'
 import { useAwaited } from './outdated'
-import { Pages } from './table'
+import { type Cursor, Pages, useCursor } from './paging'
 
 /** The frame of a page: its title, what can be done here, and its sections. */
 export function Page({ title, about, actions, children }: Titled & { about?: ComponentChildren }) {
@@ -87,7 +87,7 @@ export function Refused({ error }: { error: Refusal }) {
   )
 }
 
-/** Says what the broker has left out of a response, apart from further pages. A limit is the page's own choice, so it is no warning. */
+/** Says what the broker has left out of a response, apart from what a limit has cut off. */
 export function Omitted({ of: { missing = [], omitted = [] } = {} }: { of?: Incomplete }) {
   const gaps = missing.map((range) => range?.map(count).join(' to '))
   return (
@@ -95,7 +95,7 @@ export function Omitted({ of: { missing = [], omitted = [] } = {} }: { of?: Inco
       {gaps.length > 0 && (
         <Note kind="warn">Positions {gaps.join(', ')} are missing from the log, so their events are left out.</Note>
       )}
-      {omitted.map(({ reason, detail }) => (reason === 'limit' ? <More key={detail} /> : <Note key={detail}>{detail}</Note>))}
+      {omitted.map(({ reason, detail }) => reason !== 'limit' && <Note key={detail}>{detail}</Note>)}
     </>
   )
 }
@@ -115,8 +115,8 @@ export function Loading({ replaces }: { replaces?: boolean }) {
 
 interface ResponseProps<T> {
   of: UseQueryResult<T, Refusal>
-  /** Whether the query takes its cursor from the URL, so that links can lead to the other pages. */
-  paged?: boolean
+  /** Whether the query takes its cursor from the URL, so that links can lead to the other pages, and from which parameter. */
+  paged?: true | Cursor
   /** Otherwise, how to see the rest of a list that was cut. */
   rest?: string
   children: (data: T) => ComponentChildren
@@ -135,6 +135,9 @@ export function Response<T>({ of, paged, rest, children }: ResponseProps<T>) {
   // Earlier data does not stand in if it belongs to other input, or if the user's own command has deleted its subject.
   const data = fault && (of.isPlaceholderData || (fault.status === 404 && isSuperseded(of))) ? undefined : of.data
   const list = data as Incomplete | undefined
+  const cut = !!list?.nextCursor || !!list?.omitted?.some(({ reason }) => reason === 'limit')
+  const cursor = paged === true ? 'cursor' : paged
+  const later = !!useCursor(cursor) && !!paged
   const stands = data !== undefined && !fault && !of.isPlaceholderData
   useDated(stands ? timeOf(of) : undefined, of.isFetching && isSuperseded(of))
   const note =
@@ -150,8 +153,12 @@ export function Response<T>({ of, paged, rest, children }: ResponseProps<T>) {
     <>
       {fault?.status === 0 || fault?.status === 401 ? <div class="away">{note}</div> : note}
       {!fault && !stands && <Loading replaces={data !== undefined} />}
-      {data !== undefined && <Listing of={stands ? list : undefined}>{children(data)}</Listing>}
-      {paged ? <Pages next={list?.nextCursor} /> : list?.nextCursor && <More>{rest}</More>}
+      {data !== undefined && (
+        <Listing of={stands ? list : undefined} later={later}>
+          {children(data)}
+        </Listing>
+      )}
+      {cursor ? <Pages name={cursor} next={list?.nextCursor} /> : cut && <More>{rest}</More>}
       <Omitted of={list} />
     </>
   )

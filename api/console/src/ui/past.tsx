@@ -7,6 +7,7 @@ import { useGet } from '../live'
 import { Field } from './command'
 import { type Event, Sentence } from './event'
 import { Refused } from './page'
+import { withoutCursors } from './paging'
 import { Ago } from './value'
 
 /** How far back a page looks, and the steps of its charts in seconds. */
@@ -25,8 +26,7 @@ export function useTime() {
   const set = (name: 'asOf' | 'span' | 'notable', value?: string) =>
     setQuery((q) => {
       value ? q.set(name, value) : q.delete(name)
-      q.delete('cursor')
-      return q
+      return withoutCursors(q)
     })
   return { asOf, span, ...spans[span], set }
 }

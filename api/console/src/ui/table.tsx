@@ -1,13 +1,15 @@
 import type { ComponentChildren, RefObject, VNode } from 'preact'
 import { useState } from 'preact/hooks'
-import { Link, useSearchParams } from 'wouter-preact'
-import { Empty, More } from './listing'
+import { count } from '../format'
+import { Empty } from './listing'
 
 /**
  * A table that scrolls by itself where the window is narrow. A heading that begins with # is for numbers. With
- * scroll, the table is as high as a part of the window, and scrolls there. With stacked, each row is a card on a
- * phone, where a cell shows its data-label, and the cell of the class lead is the title. With most, it shows only so
- * many rows.
+ * scroll, the table is as high as a part of the window, and scrolls there. With most, it shows only so many rows
+ * until somebody asks for the others.
+ *
+ * On a phone, each row is a card, in which a cell has its heading above it. A cell of the class lead is the card's title,
+ * and one of the class whole has a line of its own, without a heading.
  */
 export function Table({
   label,
@@ -16,7 +18,6 @@ export function Table({
   empty,
   most,
   scroll,
-  stacked,
 }: {
   label: string
   head: (string | VNode)[]
@@ -27,12 +28,17 @@ export function Table({
   empty?: ComponentChildren
   most?: number
 }) {
+  const [unfolded, setUnfolded] = useState(false)
   if (children.length === 0) {
     return <Empty>{empty}</Empty>
   }
+  const rows = unfolded ? children : children.slice(0, most)
+  const headings = Object.fromEntries(
+    head.map((name, i) => [`--heading-${i + 1}`, name && typeof name === 'string' ? `"${name.replace('#', '')}"` : 'none']),
+  )
   const table = (
     // biome-ignore lint/a11y/noNoninteractiveTabindex: the keyboard can scroll only what has the focus
-    <div class={`table${scroll ? ' high' : ''}${stacked ? ' stacked' : ''}`} tabIndex={0} {...scroll}>
+    <div class={scroll ? 'table high' : 'table'} style={headings} tabIndex={0} {...scroll}>
       <table>
         <caption>{label}</caption>
         <thead>
@@ -48,34 +54,21 @@ export function Table({
             )}
           </tr>
         </thead>
-        <tbody>{children.slice(0, most)}</tbody>
+        <tbody>{rows}</tbody>
       </table>
     </div>
   )
   return (
     <>
       {table}
-      {most !== undefined && children.length > most && <More />}
+      {rows.length < children.length && (
+        <div class="row">
+          <button type="button" onClick={() => setUnfolded(true)}>
+            Show {count(children.length - rows.length)} more
+          </button>
+        </div>
+      )}
     </>
-  )
-}
-
-/** Pagination links. The cursor is kept in the URL. */
-export function Pages({ next }: { next?: string }) {
-  const [query] = useSearchParams()
-  const to = (cursor?: string) => {
-    const q = new URLSearchParams(query)
-    cursor ? q.set('cursor', cursor) : q.delete('cursor')
-    return `?${q}`
-  }
-  if (!next && !query.has('cursor')) {
-    return null
-  }
-  return (
-    <div class="row">
-      {query.has('cursor') && <Link href={to()}>First page</Link>}
-      {next && <Link href={to(next)}>Next page</Link>}
-    </div>
   )
 }
 
@@ -94,25 +87,4 @@ export function Facts({ of }: { of: Record<string, ComponentChildren> }) {
       )}
     </dl>
   )
-}
-
-/** Lets people select rows of a table. box makes a checkbox for some of them. */
-export function useSelection<T>(keyOf: (item: T) => string | number) {
-  const [chosen, setChosen] = useState(new Map<string | number, T>())
-  const box = (name: string, items: T[]) => (
-    <input
-      type="checkbox"
-      aria-label={name}
-      checked={items.every((item) => chosen.has(keyOf(item)))}
-      onChange={(e) => {
-        const next = new Map(chosen)
-        for (const item of items) {
-          e.currentTarget.checked ? next.set(keyOf(item), item) : next.delete(keyOf(item))
-        }
-        setChosen(next)
-      }}
-    />
-  )
-  const select = (items: T[]) => setChosen(new Map(items.map((item) => [keyOf(item), item])))
-  return { selected: [...chosen.values()], has: (item: T) => chosen.has(keyOf(item)), box, select, clear: () => select([]) }
 }
