@@ -169,3 +169,52 @@ func TestCountsAndOverviewNameErrorQueues(t *testing.T) {
 	require.Equal(t, want, s.overview("").ExpectedErrorQueues)
 	require.Equal(t, want, counted(s, ""))
 }
+
+func TestErrorQueueOutlastsItsRoute(t *testing.T) {
+	t.Parallel()
+	const back, move = "leat dead-letters return errors --all", "leat dead-letters return errors --from payments --to QUEUE"
+	remove := func(s site, channel string) { s.must(204, "DELETE", "/v1/channels/"+channel+"?force=true", "") }
+	for name, c := range map[string]struct {
+		change func(site)
+		fix    string
+	}{
+		"the source is deleted": {func(s site) { remove(s, "payments") }, move},
+		"so is its exchange": {func(s site) {
+			remove(s, "payments")
+			remove(s, "dead")
+		}, move},
+		"the source is recreated": {func(s site) {
+			remove(s, "payments")
+			s.declare("payments", `{"policy":{"deadLetterTo":"errors"}}`)
+		}, move},
+		"the source has another target": {func(s site) { s.must(200, "PATCH", "/v1/channels/payments", `{"policy":{"deadLetterTo":"crashes"}}`) }, back},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := setup(t)
+			s.apply(forwardingQueues)
+			s.publish("errors", `{"payload":"ordinary"}`)
+			s.rejected("payments")
+			c.change(s)
+			s.must(200, "POST", "/v1/views/rebuild", "")
+			want := []api.ErrorQueue{{Queue: "errors", Messages: 2, NotForwarded: 1, Fix: c.fix}}
+			require.Equal(t, want, s.overview("").ErrorQueues)
+			require.Equal(t, want, read[api.DeadLetterGroups](s.must(200, "GET", "/v1/dead-letters?channel=errors", "")).ErrorQueues)
+			require.Contains(t, string(s.must(200, "GET", "/v1/doctor", "").body), c.fix)
+
+			moved := s.must(200, "POST", "/v1/queues/errors/dead-letters/return", `{"filter":{"from":"payments"},"to":"keeps"}`)
+			require.EqualValues(t, 1, read[api.ReturnResult](moved).Returned)
+			require.Empty(t, s.overview("").ErrorQueues, "the moved message makes no error queue of its new one")
+		})
+	}
+}
+
+func TestCopiesOfKeptDeadLettersMakeNoErrorQueue(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.apply(forwardingQueues)
+	s.rejected("keeps")
+	s.must(200, "POST", "/v1/queues/keeps/dead-letters/recover", `{"all":true}`)
+	s.must(204, "DELETE", "/v1/channels/keeps?force=true", "")
+	require.Empty(t, s.overview("").ErrorQueues)
+}

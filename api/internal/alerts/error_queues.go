@@ -7,10 +7,10 @@ import (
 	"leat/queries"
 )
 
-// ErrorQueues returns the error queues with messages that consumers have failed in one of the state's queues. They raise no alert, but
+// ErrorQueues returns the error queues with messages that consumers have failed in other queues. They raise no alert, but
 // wait for somebody's decision. One is expected if all those queues expect LeatFailuresForwarded.
 func (s *State) ErrorQueues(ctx context.Context, q *queries.Queries) (unexpected, expected []queries.ErrorQueue, err error) {
-	if !slices.ContainsFunc(s.Queues, func(b queries.Backlog) bool { return b.ForwardsDead }) {
+	if !slices.ContainsFunc(s.Queues, func(b queries.Backlog) bool { return b.Ready+b.Delayed > 0 }) {
 		return nil, nil, nil
 	}
 	found, err := q.ErrorQueueBacklogs(ctx, "")
