@@ -33,7 +33,7 @@ type Overview struct {
 
 	ExpectedErrorQueues []ErrorQueue `json:"expectedErrorQueues,omitempty" nullable:"false" doc:"the error queues that errorQueues leaves out, because their failures are expected"`
 
-	FailingQueues []string `json:"failingQueues,omitempty" nullable:"false" doc:"all queues whose attempts fail while none succeeds, whether the retries are delayed, due or in flight; without those that have an alert for it, or expect one"`
+	Failing []Finding `json:"failing,omitempty" nullable:"false" doc:"up to 10 queues, replication points and outboxes whose attempts fail while none succeeds; without those that have an alert for it, or expect one"`
 
 	Pauses []Pause `json:"pauses,omitempty" nullable:"false" doc:"all paused queues, replication points and schedules"`
 

@@ -39,6 +39,13 @@ func (s site) findingsOfAlert(name string) []string {
 	return findingsOf(slices.DeleteFunc(s.overview("").Alerts, func(a api.Alert) bool { return a.Name != name }))
 }
 
+func failingQueues(o api.Overview) (names []string) {
+	for _, f := range o.Failing {
+		names = append(names, f.Labels["queue"])
+	}
+	return names
+}
+
 // Before the alert fires, the queue is not well, wherever its retries are.
 func TestFailingQueueIsNotWell(t *testing.T) {
 	t.Parallel()
@@ -59,7 +66,7 @@ func TestFailingQueueIsNotWell(t *testing.T) {
 	notWell := func(retries string) {
 		overview := s.overview("")
 		require.Empty(t, overview.Alerts, retries)
-		require.Equal(t, []string{"q"}, overview.FailingQueues, retries)
+		require.Equal(t, []string{"q"}, failingQueues(overview), retries)
 		checks := slices.DeleteFunc(read[api.Examination](s.must(200, "GET", "/v1/doctor", "")).Checks, func(c api.Check) bool { return c.Name != "queues" })
 		require.Len(t, checks, 1, retries)
 		require.Equal(t, "queue q is retrying 2 failed messages, and no attempt is succeeding", checks[0].Detail, retries)
@@ -70,10 +77,10 @@ func TestFailingQueueIsNotWell(t *testing.T) {
 	notWell("due")
 	held := s.hold("q", 2)
 	notWell("in flight")
-	require.Empty(t, read[api.Overview](s.user("stranger", "", may("batch", "read")).must(200, "GET", "/v1/overview", "")).FailingQueues)
+	require.Empty(t, read[api.Overview](s.user("stranger", "", may("batch", "read")).must(200, "GET", "/v1/overview", "")).Failing)
 
 	s.must(200, "POST", "/v1/queues/q/ack", `{`+held+`}`)
-	require.Empty(t, s.overview("").FailingQueues)
+	require.Empty(t, failingQueues(s.overview("")))
 }
 
 // The end of a backoff does not end an outage, although the last failure is long ago by then.
@@ -95,7 +102,7 @@ func TestOutageOutlastsItsBackoff(t *testing.T) {
 		held[queue] = s.hold(queue, 2)
 	}
 	require.ElementsMatch(t, want, s.findingsOfAlert("LeatAttemptsFail"), "in flight")
-	require.Equal(t, []string{"slow"}, s.overview("").FailingQueues)
+	require.Equal(t, []string{"slow"}, failingQueues(s.overview("")))
 
 	for _, queue := range queues {
 		s.must(200, "POST", "/v1/queues/"+queue+"/ack", `{`+held[queue]+`}`)
@@ -137,7 +144,7 @@ func TestAlteredMessagesAndBackoffs(t *testing.T) {
 		s.settleNext("snoozed", 1, last[0], last[1])
 	}
 	s.awaitProjections()
-	require.Contains(t, s.overview("").FailingQueues, "urgent")
+	require.Contains(t, failingQueues(s.overview("")), "urgent")
 
 	s.letBackoffsPass(12 * time.Minute)
 	patch("slow", s.publish("slow", `{"payload":3}`), `{"priority":3}`)
@@ -147,7 +154,7 @@ func TestAlteredMessagesAndBackoffs(t *testing.T) {
 	patch("cut-short", cutShort+1, `{"delay":"0s"}`)
 	require.Equal(t, []string{"LeatAttemptsFail cut-short"}, s.findingsOfAlert("LeatAttemptsFail"))
 	require.Equal(t, []string{"LeatMessagesKeepFailing urgent"}, s.findingsOfAlert("LeatMessagesKeepFailing"))
-	require.ElementsMatch(t, []string{"slow", "due"}, s.overview("").FailingQueues)
+	require.ElementsMatch(t, []string{"slow", "due"}, failingQueues(s.overview("")))
 }
 
 // A run that never fails itself is ready, so the queue's own alert reports it.

@@ -78,9 +78,8 @@ func (s *server) getOverview(c *call) error {
 			overview.PausedSchedules = append(overview.PausedSchedules, schedule.Name)
 		}
 	}
-	for _, f := range state.Unsuccessful() {
-		overview.FailingQueues = append(overview.FailingQueues, alerts.ChannelOf(&f))
-	}
+	failing := state.Unsuccessful("")
+	overview.Failing = failing[:min(len(failing), limit)]
 	overview.Pauses = pausesOf(state)
 	for _, o := range state.Outboxes {
 		overview.Outboxes = append(overview.Outboxes, outboxOf(&o))

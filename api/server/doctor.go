@@ -73,7 +73,7 @@ func (d doctor) runChecks(ctx context.Context) api.Examination {
 		d.reportForeignTables(ctx)
 		d.checkQueueViews(ctx)
 		d.reportIfUnserved()
-		d.checkConsumers(ctx)
+		d.checkConsumers()
 		d.checkOutboxes()
 		d.reportErrorQueues(ctx)
 		d.reportMisdatedSchedules()

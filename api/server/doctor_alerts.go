@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jackc/pgx/v5"
-
 	"leat/api"
 	"leat/api/internal/alerts"
 	"leat/eventstore/literal"
@@ -40,7 +38,8 @@ func (d *doctor) loadAlertState(ctx context.Context) {
 	d.alertState.Status.Now = d.alertState.Status.Now.Add(d.extraTxAgeForTests)
 }
 
-// reportAlerts adds the named check's firing and expected alerts to the doctor's report, and reports whether there were any.
+// reportAlerts adds the named check's firing and expected alerts to the doctor's report, and the failing attempts that no alert reports
+// yet. It reports whether there were any.
 func (d *doctor) reportAlerts(name string) bool {
 	firing := d.alertState.Firing(name)
 	for _, alert := range firing {
@@ -49,11 +48,15 @@ func (d *doctor) reportAlerts(name string) bool {
 		}
 	}
 	d.adviseExpectations(name, firing)
+	unsuccessful := d.alertState.Unsuccessful(name)
+	for _, f := range unsuccessful {
+		d.notice(name, f.Fix, "%s", f.Detail)
+	}
 	expected := d.alertState.Expected(name)
 	for _, alert := range expected {
 		d.pass(name, "%s is expected in %s", alert.Name, summarizeChannels(alert.Findings))
 	}
-	return len(firing)+len(expected) > 0
+	return len(firing)+len(unsuccessful)+len(expected) > 0
 }
 
 // adviseExpectations names the settings by which the alerts would be expected. It adds lines of its own, so that the fix of a finding
@@ -97,34 +100,31 @@ func (d *doctor) reportIfUnserved() {
 }
 
 // checkConsumers looks for queues and readers that are stuck.
-func (d *doctor) checkConsumers(ctx context.Context) {
+func (d *doctor) checkConsumers() {
 	if d.hasAlertState && d.alertState.Rebuilding == nil {
-		firing := d.reportAlerts("queues")
-		unsuccessful := d.alertState.Unsuccessful()
-		for _, f := range unsuccessful {
-			d.notice("queues", f.Fix, "%s", f.Detail)
-		}
+		found := d.reportAlerts("queues")
 		if old := d.alertState.OldDeadLetters(); old != "" {
 			d.notice("queues", "leat dead-letters count -- fix the cause, then recover them; purge only what nobody needs", "%s", old)
-		} else if !firing && len(unsuccessful) == 0 {
+		} else if !found {
 			d.pass("queues", "")
 		}
 	}
 	if d.hasAlertState {
-		firing := d.reportAlerts("readers")
-		if holding := d.reportHeldKeys(); !firing && !holding {
+		found := d.reportAlerts("readers")
+		if holding := d.reportHeldKeys(); !found && !holding {
 			d.pass("readers", "")
 		}
 	}
-	d.reportRetryingPoints(ctx)
 }
 
-// checkOutboxes gives each outbox a line, unless an alert has one for it.
+// checkOutboxes gives each outbox a line, unless a finding has one for it.
 func (d *doctor) checkOutboxes() {
 	const name = "outboxes"
 	d.reportAlerts(name)
+	unsuccessful := d.alertState.Unsuccessful(name)
 	for _, o := range d.alertState.Outboxes {
-		if state := alerts.OutboxState(&o); state == "unreported" || state == "ok" && o.Report.SetAside == 0 {
+		failing := slices.ContainsFunc(unsuccessful, func(f api.Finding) bool { return f.Labels["outbox"] == o.Name })
+		if state := alerts.OutboxState(&o); state == "unreported" || state == "ok" && o.Report.SetAside == 0 && !failing {
 			d.pass(name, "%s", alerts.DescribeOutbox(&o))
 		}
 	}
@@ -146,37 +146,4 @@ func (d *doctor) reportHeldKeys() (found bool) {
 			"point %s of stream %s holds %s, whose messages wait in queue %s", p.Name, p.Stream, keys, p.ParkIn)
 	}
 	return found
-}
-
-// retryingPointsSQL describes the points that have been retrying a message for two minutes at the time $1. A point keeps
-// its last failure after it has moved on. A group gets one row, for its oldest failure.
-const retryingPointsSQL = `-- server.retryingPoints
-select distinct on (c.name, p.name) array[c.name, p.name],
-       format('point %s of stream %s has been retrying offset %s for %s minutes; attempt %s failed: %s',
-           p.name, c.name, f."offset", floor(extract(epoch from $1::timestamptz - a.times[f.attempts]) / 60), f.attempts, a.reasons[1])
-from leat.points p
-join leat.channels c on c.id = p.channel_id
-join leat.point_cursors o on o.channel_id = p.channel_id and o.name = p.name
-cross join jsonb_to_record(case when p.partitions = 1 then p.failures else p.failures -> 'partitions' -> o.partition::text end)
-    f ("offset" bigint, generation bigint, attempts integer)
-cross join lateral (
-    select array_agg(e.at order by e.position desc), array_agg(e.data ->> 'reason' order by e.position desc)
-    from leat_core.stream_event(c.id, f."offset") m, leat_core.rare_events('{point.altered}', array[c.id], m.position) e
-    where p.paused = '' and f.attempts > 0 and f.generation = p.generation and f."offset" >= o.next_offset
-      and e.data @> jsonb_build_object('point', p.name, 'outcome', 'retry', 'failures', jsonb_build_object('offset', f."offset"))
-) a (times, reasons)
-where a.times[f.attempts] < $1::timestamptz - interval '2 minutes'
-order by c.name, p.name, a.times[f.attempts]`
-
-// reportRetryingPoints adds only notices, because an outage may end by itself. The lag alert fails the check later.
-func (d *doctor) reportRetryingPoints(ctx context.Context) {
-	names := []string{}
-	detail := ""
-	rows, _ := d.pool.Query(ctx, retryingPointsSQL, d.alertState.Status.Now) // ForEachRow returns the error
-	if _, err := pgx.ForEachRow(rows, []any{&names, &detail}, func() error {
-		d.checks = append(d.checks, api.Check{Name: "readers", OK: true, Alert: "LeatStreamLag", Detail: detail, Mend: literal.ShellCommand("leat point show", names)})
-		return nil
-	}); err != nil {
-		d.fail("readers", "", "%v", err)
-	}
 }

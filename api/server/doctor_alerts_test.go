@@ -19,28 +19,26 @@ func TestDoctorNamesARetryingPoint(t *testing.T) {
 	execute(t, pool, `select leat.publish_batch('s', array['1', '2'])`)
 	execute(t, pool, `select leat_core.declare_point('s', p.name, p.partitions, 'earliest', null, null, null, 'test', null)
 		from (values ('single', 1), ('group', 2), ('healthy', 1)) p (name, partitions)`)
-	notices := func(after time.Duration) (details []string) {
-		d := doctor{pool: pool}
-		require.NoError(t, pool.QueryRow(t.Context(), `select clock_timestamp() + $1`, after).Scan(&d.alertState.Status.Now))
-		d.reportRetryingPoints(t.Context())
-		for _, check := range d.checks {
-			require.True(t, check.OK, check.Detail)
-			details = append(details, check.Detail)
+	readers := func() (details []string) {
+		for _, check := range Examine(t.Context(), pool).Checks {
+			if check.Name == "readers" && check.OK {
+				details = append(details, check.Detail)
+			}
 		}
 		return details
 	}
+	require.Equal(t, []string{""}, readers())
 	for _, reason := range []string{"refused", "timeout"} {
 		execute(t, pool, `select leat.fail_point('s', p, 0, '`+reason+`') from unnest('{single,group}'::text[]) p`)
 	}
-	require.Empty(t, notices(0))
 	require.Equal(t, []string{
-		"point group of stream s has been retrying offset 0 for 3 minutes; attempt 2 failed: timeout",
-		"point single of stream s has been retrying offset 0 for 3 minutes; attempt 2 failed: timeout",
-	}, notices(3*time.Minute))
+		"point group of stream s is retrying offset 0 after 2 failed attempts: timeout",
+		"point single of stream s is retrying offset 0 after 2 failed attempts: timeout",
+	}, readers())
 
 	execute(t, pool, `select leat.commit_point('s', 'single', 0, 0)`)
 	execute(t, pool, `select leat.fail_point('s', 'group', 0, 'again') from generate_series(1, 3)`)
-	require.Empty(t, notices(time.Hour), "one point has moved on, and the other has stopped")
+	require.Empty(t, readers(), "one point has moved on, and the other has stopped")
 }
 
 func TestDoctorCountsHeldKeys(t *testing.T) {

@@ -14,10 +14,14 @@ const outboxThreshold = time.Minute
 
 func isSilent(o *eventstore.Outbox) bool { return o.Silent > outboxThreshold }
 
+func hasFreshReport(o *eventstore.Outbox) bool {
+	return o.ReportedAt != nil && o.Now.Sub(*o.ReportedAt) <= outboxThreshold
+}
+
 // OutboxBehind returns the wait that counts for LeatOutboxBehind. An old report does not count: either the outbox is silent, or a
 // forwarder of 1.15.0 has taken over, and will never replace it.
 func OutboxBehind(o *eventstore.Outbox) time.Duration {
-	if o.ReportedAt == nil || o.Now.Sub(*o.ReportedAt) > outboxThreshold {
+	if !hasFreshReport(o) {
 		return 0
 	}
 	return o.Behind
@@ -70,25 +74,28 @@ func silentOutboxes(s *State) (found []finding) {
 
 func laggingOutboxes(s *State) (found []finding) {
 	for _, o := range s.Outboxes {
-		if OutboxBehind(&o) <= outboxThreshold {
-			continue
+		if OutboxBehind(&o) > outboxThreshold {
+			found = append(found, describeWaitingRows(&o))
 		}
-		r := &o.Report
-		rows := fmt.Sprintf("%s, the oldest for %s", pluralize(r.Waiting, "waiting row"), formatDuration(api.Seconds(r.OldestSeconds).Duration()))
-		f := finding{
-			outboxLabels(&o), o.Behind.Seconds(), fmt.Sprintf("outbox %s is behind, with %s", o.Name, rows),
-			outboxCommand("status") + " -- shows whether the backlog shrinks, and the forwarder's last error",
-		}
-		switch {
-		case len(r.RefusedRows) > 0:
-			f.detail = fmt.Sprintf("outbox %s is blocked, with %s: the broker refuses %s", o.Name, rows, describeRow(r.RefusedRows[0]))
-			f.fix = outboxCommand("status") + " -- lists the refused rows. Remove the cause, or delete a row for good with leat outbox skip"
-		case r.Failure != "":
-			f.detail += ": " + r.Failure
-		}
-		found = append(found, f)
 	}
 	return found
+}
+
+func describeWaitingRows(o *eventstore.Outbox) finding {
+	r := &o.Report
+	rows := fmt.Sprintf("%s, the oldest for %s", pluralize(r.Waiting, "waiting row"), formatDuration(api.Seconds(r.OldestSeconds).Duration()))
+	f := finding{
+		outboxLabels(o), o.Behind.Seconds(), fmt.Sprintf("outbox %s is behind, with %s", o.Name, rows),
+		outboxCommand("status") + " -- shows whether the backlog shrinks, and the forwarder's last error",
+	}
+	switch {
+	case len(r.RefusedRows) > 0:
+		f.detail = fmt.Sprintf("outbox %s is blocked, with %s: the broker refuses %s", o.Name, rows, describeRow(r.RefusedRows[0]))
+		f.fix = outboxCommand("status") + " -- lists the refused rows. Remove the cause, or delete a row for good with leat outbox skip"
+	case r.Failure != "":
+		f.detail += ": " + r.Failure
+	}
+	return f
 }
 
 func outboxesWithRowsSetAside(s *State) (found []finding) {

@@ -3,11 +3,9 @@ package alerts
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
-	"leat/api"
 	"leat/eventstore/literal"
 	"leat/queries"
 )
@@ -32,19 +30,6 @@ func partlyFailingQueues(s *State) (found []finding) {
 				detail = fmt.Sprintf("messages of queue %s kept failing for at least %s (%s)", b.Queue, formatDuration(p.PartlyFailing), s.formatFailing(&b, &p))
 			}
 			found = append(found, finding{queueLabels(&b), p.PartlyFailing.Seconds(), withError(detail, p.Error), failuresFix(&b)})
-		}
-	}
-	return found
-}
-
-// Unsuccessful describes the queues whose attempts fail while none succeeds, but that have no alert for it. They are not well,
-// although the failures may end by themselves.
-func (s *State) Unsuccessful() (found []api.Finding) {
-	aboutFailures := func(alert string) bool { return alert == "LeatAttemptsFail" || alert == "LeatMessagesKeepFailing" }
-	for _, b := range s.Queues {
-		if p := s.Progress[b.Queue]; p.Unsuccessful > 0 && !p.isFailing() && !slices.ContainsFunc(s.Expectations[b.Queue].Alerts, aboutFailures) {
-			detail := fmt.Sprintf("queue %s is retrying %s, and no attempt is succeeding", b.Queue, s.formatMessageCount(p.Unsuccessful, "failed message"))
-			found = append(found, api.Finding{Labels: queueLabels(&b), Detail: detail, Fix: failuresFix(&b)})
 		}
 	}
 	return found
