@@ -22,6 +22,9 @@ type KeyCircuit struct {
 	DeadLetters *int64 `json:"deadLetters,omitempty" doc:"dead letters of the routing key now; absent with asOf, and while the queue views are rebuilt"`
 
 	Counts *CircuitCounts `json:"counts,omitempty" doc:"what closing the circuit would recover or let expire; absent if deadLetters is"`
+
+	Detail     string `json:"detail,omitempty" doc:"the reason that the last consumer of the message gave, while that is a dead letter; absent if deadLetters is"`
+	ErrorClass string `json:"errorClass,omitempty" doc:"the error class that it gave"`
 }
 
 // CircuitCounts counts the dead letters of a circuit's routing key by their kind.

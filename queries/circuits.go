@@ -37,6 +37,10 @@ type Circuit struct {
 	Dead       *int64             // the key's dead letters; nil in a point-in-time query, or while the views are rebuilt
 
 	Counts *CircuitCounts `db:"-"` // nil if Dead is
+
+	// What the consumer said of the message, while that is a dead letter. They are empty if Dead is nil.
+	Detail     string `db:"-"`
+	ErrorClass string `db:"-"`
 }
 
 // CircuitCounts counts the dead letters of a circuit's key by their kind.
@@ -121,7 +125,7 @@ func (q *Queries) Circuits(ctx context.Context, f CircuitsFilter) (page []Circui
 
 const circuitDeadLettersSQL = `-- queries.circuitDeadLetters
 select d.*
-from unnest($1::integer[], $2::text[]) with ordinality k (channel_id, routing_key, n)
+from unnest($1::integer[], $2::text[], $3::bigint[]) with ordinality k (channel_id, routing_key, message_id, n)
 cross join lateral leat_core.peek_circuit(k.channel_id, k.routing_key) c
 cross join lateral (
     select coalesce(sum(r.size) filter (where r.kind = 'failed'), 0),
@@ -129,12 +133,15 @@ cross join lateral (
            coalesce(sum(r.size) filter (where r.kind = 'skipped'), 0),
            coalesce(sum(r.size) filter (where r.kind = 'held' and r.expired), 0),
            coalesce(sum(r.size) filter (where r.kind = 'skipped' and r.expired), 0),
-           min(r.expires_at) filter (where r.kind = 'held' and not r.expired)
+           min(r.expires_at) filter (where r.kind = 'held' and not r.expired),
+           coalesce(min(r.opening_cause ->> 'detail'), ''),
+           coalesce(min(r.opening_cause ->> 'errorClass'), '')
     from (
         select cardinality(r.ids) as size,
                leat_core.dead_kind(r, c) as kind,
                leat_core.expires_on_close(r.cause, statement_timestamp()) as expired,
-               (r.cause ->> 'expiresAt')::timestamptz as expires_at
+               (r.cause ->> 'expiresAt')::timestamptz as expires_at,
+               case when k.message_id = any (r.ids) then r.cause end as opening_cause
         from leat.queue_runs r
         where r.channel_id = k.channel_id and r.routing_key = k.routing_key and r.state = ` + stmt.Dead + ` and r.fifo
         offset 0
@@ -142,21 +149,28 @@ cross join lateral (
 ) d
 order by k.n`
 
-// fillDeadLetterCounts sets the numbers of dead letters, unless the views are being rebuilt.
+// fillDeadLetterCounts sets the numbers of dead letters and the error that opened each circuit, unless the views are being rebuilt.
 func (q *Queries) fillDeadLetterCounts(ctx context.Context, page []Circuit) error {
 	if len(page) == 0 {
 		return nil
 	}
 	channels := make([]int32, len(page))
 	keys := make([]string, len(page))
+	messages := make([]int64, len(page))
 	for i, c := range page {
 		channels[i] = int32(c.ChannelID)
 		keys[i] = c.RoutingKey
+		messages[i] = int64(c.MessageID)
+	}
+	type deadLetters struct {
+		CircuitCounts
+		Detail, ErrorClass string
 	}
 	err := q.readViews(ctx, func(tx pgx.Tx) error {
-		counts, err := stmt.Collect(ctx, tx, pgx.RowToStructByPos[CircuitCounts], circuitDeadLettersSQL, channels, keys)
+		counts, err := stmt.Collect(ctx, tx, pgx.RowToStructByPos[deadLetters], circuitDeadLettersSQL, channels, keys, messages)
 		for i, n := range counts {
-			page[i].Counts = &n
+			page[i].Counts = &n.CircuitCounts
+			page[i].Detail, page[i].ErrorClass = n.Detail, n.ErrorClass
 			page[i].Dead = new(n.Failed + n.Held + n.Skipped)
 		}
 		return err

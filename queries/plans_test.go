@@ -55,7 +55,7 @@ func TestPlans_Long(t *testing.T) {
 		"peek at a key":               {queries.KeyMessagesSQL, fmt.Sprintf("%d, 0, 101, null, 1000, 8000000, null, null, null, '7'", fifo)},
 		"queue has a key":             {queries.QueueHasKeySQL, `'fifo', '7'`},
 		"dead letters of":             {queries.MessagesSQL, fmt.Sprintf("%d, %d, 101, 3, 1000, 8000000, '{rejected,null,null}', '2020-01-01', '2100-01-01'", standard, last/3)},
-		"dead letters of circuits":    {queries.DeadBehindSQL, fmt.Sprintf(`'{%d}', '{7}'`, fifo)},
+		"dead letters of circuits":    {queries.DeadBehindSQL, fmt.Sprintf(`'{%d}', '{7}', '{0}'`, fifo)},
 		"channel":                     {queries.ChannelSQL, fmt.Sprint(standard)},
 		"history":                     {queries.HistorySQL, fmt.Sprintf("5000, 9000000, 0, %d, false, 101", standard)},
 		"beginnings":                  {queries.BeginningsSQL, "'{5000}', 1000, 10000000, 10000"},

@@ -59,6 +59,7 @@ func circuitOf(q queries.Circuit) api.KeyCircuit {
 	wire := api.KeyCircuit{
 		Channel: q.Channel, RoutingKey: q.RoutingKey, State: q.State, MessageID: q.MessageID, Reason: q.Reason,
 		OpenedAt: q.OpenedAt.UTC(), ChangedAt: q.ChangedAt.UTC(), Admitted: q.Admitted, DeadLetters: q.Dead,
+		Detail: q.Detail, ErrorClass: q.ErrorClass,
 	}
 	if q.State == queries.CircuitHalfOpen {
 		wire.State = "halfOpen"
