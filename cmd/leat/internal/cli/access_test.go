@@ -138,6 +138,9 @@ func TestUsersOnTheCommandLine(t *testing.T) {
 	require.Contains(t, broker.Leat(as(shop, "consume", "orders.new", "--count", "1")...), "1") // consume authenticates over a WebSocket
 	require.Contains(t, broker.Leat(as(admin, "log", "--actor", "shop", "-o", "table")...), "shop/tester")
 	require.Contains(t, broker.Leat(as(admin, "user", "list")...), "publish,consume:orders.#")
+	broker.Leat(as(admin, "token", "create", "ann", "--label", "brief", "--ttl", "1ms")...)
+	require.Regexp(t, `brief .*\(expired\)`, broker.Leat(as(admin, "token", "list")...))
+	require.NotContains(t, broker.Leat(as(admin, "token", "list", "shop")...), "expired")
 
 	broker.Exits(exitUsage, "", as(admin, "user", "create", "pia", "--password")...)
 	broker.Exits(exitOK, "correct horse\n", as(admin, "user", "alter", "shop", "--password", "--allow", "read:#")...)
@@ -153,6 +156,16 @@ func TestUsersOnTheCommandLine(t *testing.T) {
 	broker.Exits(exitFailed, "", as(shop, "user", "show")...)
 	broker.Leat(as(admin, "user", "delete", "shop")...)
 	require.Equal(t, exitNoResult, broker.Exits(exitNoResult, "", as(admin, "user", "show", "shop")...).Code)
+}
+
+func TestPermissionsAreReadAsTheyArePrinted(t *testing.T) {
+	t.Parallel()
+	want := []api.Permission{{Rights: []string{"read"}, Channels: "old prices: eu"}, {Rights: []string{"publish", "consume"}, Channels: "orders.#"}}
+	for _, text := range []string{permissionsText(want), "read:old prices: eu; publish, consume:orders.#", "read:old prices: eu,publish,consume:orders.#"} {
+		got, err := parsePermissions(nil, []string{text})
+		require.NoError(t, err, text)
+		require.Equal(t, want, got, text)
+	}
 }
 
 // Tokens and passwords never leak into the broker's log, events, responses or the status.

@@ -52,7 +52,7 @@ func circuitListCommand(c *cli) *cobra.Command {
 				if k.MessageID != 0 {
 					message = k.MessageID.String()
 				}
-				t.row(k.Channel, terminalSafe(k.RoutingKey), k.State, message, textOrDash(k.Reason), circuitDeadText(k), k.OpenedAt, k.ProbeAt)
+				t.row(k.Channel, terminalSafe(k.RoutingKey), k.State, message, briefReason(k.Reason, k.Detail, k.ErrorClass), circuitDeadText(k), k.OpenedAt, k.ProbeAt)
 			}
 			addNextPageHint(t, page.NextCursor)
 			addExpiryAdvice(t, page.Circuits)

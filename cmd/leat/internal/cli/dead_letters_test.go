@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"encoding/base64"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -55,7 +56,8 @@ func TestRecoveryBehindACircuit(t *testing.T) {
 	broker := clitest.Serve(t, "--database-url", database)
 	broker.Leat("channel", "declare", "orders", "--mode", "fifo")
 	broker.Leat("publish", "orders", "1", "--key", "ann")
-	broker.Leat("nack", "orders", broker.Take("orders").Receipt, "--action", "deadLetter")
+	broker.Leat("nack", "orders", broker.Take("orders").Receipt, "--action", "deadLetter", "--reason", "no stock")
+	require.Contains(t, broker.Leat("circuit", "list"), "rejected: no stock")
 
 	require.Regexp(t, `(?s)^0 recovered.*leat circuit list --queue=orders\n.*leat circuit close orders KEY\n$`,
 		broker.Leat("dead-letters", "recover", "orders", "--all"))
@@ -113,14 +115,15 @@ func TestCorrectWarnsOfMistypedJSON(t *testing.T) {
 		"keeps its type":   {"application/yaml", []string{mistyped}, false},
 		"ordinary text":    {"", []string{"hello"}, false},
 		"valid":            {api.ContentJSON, []string{"{}"}, false},
-		"no payload":       {"text/plain", []string{"--content-type", api.ContentJSON}, false},
+		"only the type":    {"text/plain", []string{"--content-type", api.ContentJSON}, true},
+		"only the key":     {"text/plain", []string{"--key", "ann"}, false},
 	} {
 		broker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodGet && c.deadType == "" {
 				w.WriteHeader(http.StatusForbidden)
 				return
 			}
-			fmt.Fprintf(w, `{"messageId":8,"contentType":%q}`, c.deadType)
+			fmt.Fprintf(w, `{"messageId":8,"contentType":%q,"payloadBase64":%q}`, c.deadType, base64.StdEncoding.EncodeToString([]byte(mistyped)))
 		}))
 		got := command(t.Context(), mistyped, append([]string{"dead-letters", "correct", "orders", "7", "--url", broker.URL}, c.args...)...)
 		broker.Close()

@@ -176,6 +176,9 @@ func stateTimeText(m api.StoredMessage) string {
 	case "dead":
 		return "died " + cellText(m.DiedAt)
 	default:
+		if failedElsewhere(m) {
+			return "failed " + cellText(m.ForwardedFrom.DiedAt)
+		}
 		return "published " + cellText(m.PublishedAt)
 	}
 }

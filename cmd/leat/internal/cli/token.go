@@ -114,7 +114,11 @@ func tokenListCommand(c *cli) *cobra.Command {
 			return c.show(api.TokenList{Tokens: tokens}, func(t *table) {
 				t.startList("tokens", "TOKEN", "USER", "LABEL", "CREATED", "LAST USED", "EXPIRES", "REVOKED")
 				for _, k := range tokens {
-					t.row(k.ID, k.User, textOrDash(k.Label), k.CreatedAt, k.LastUsedAt, k.ExpiresAt, k.RevokedAt)
+					expires := cellText(k.ExpiresAt)
+					if k.ExpiresAt != nil && k.ExpiresAt.Before(time.Now()) {
+						expires += " (expired)"
+					}
+					t.row(k.ID, k.User, textOrDash(k.Label), k.CreatedAt, k.LastUsedAt, expires, k.RevokedAt)
 				}
 			})
 		}),

@@ -7,6 +7,7 @@ import (
 	"io"
 	"maps"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -201,18 +202,25 @@ func permissionsText(permissions []api.Permission) string {
 	return textOrDash(strings.Join(texts, " "))
 }
 
-// parsePermissions reads permissions such as publish,consume:orders.#.
+// nextPermission finds where a further permission begins in a list of them, such as permissionsText prints. A pattern may contain
+// spaces, commas and colons, so these end it only before the name of a right.
+var nextPermission = regexp.MustCompile(`;\s*([\w, ]+:)|[,\s]+((?:(?:configure|publish|consume|cancel|recover|read)[, ]*)+:)`)
+
+// parsePermissions reads permissions such as publish,consume:orders.#. Each text may have several.
 func parsePermissions(cmd *cobra.Command, texts []string) ([]api.Permission, error) {
 	permissions := []api.Permission{}
 	for _, text := range texts {
-		if text == "" {
-			continue
+		for rest := text; rest != ""; {
+			rights, channels, found := strings.Cut(rest, ":")
+			rest = ""
+			if at := nextPermission.FindStringSubmatchIndex(channels); at != nil {
+				channels, rest = channels[:at[0]], channels[max(at[2], at[4]):]
+			}
+			if !found || channels == "" {
+				return nil, usageErrorf(cmd, "--allow %q: must be rights and a pattern of channels, such as publish,consume:orders.#", text)
+			}
+			permissions = append(permissions, api.Permission{Channels: strings.TrimSpace(channels), Rights: literal.List(rights)})
 		}
-		rights, channels, found := strings.Cut(text, ":")
-		if !found || channels == "" {
-			return nil, usageErrorf(cmd, "--allow %q: must be rights and a pattern of channels, such as publish,consume:orders.#", text)
-		}
-		permissions = append(permissions, api.Permission{Channels: strings.TrimSpace(channels), Rights: literal.List(rights)})
 	}
 	return permissions, nil
 }
