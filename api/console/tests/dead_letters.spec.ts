@@ -164,7 +164,7 @@ test('a circuit holds back a routing key until somebody closes it', async ({ pag
 
   await page.goto('/dead-letters?channel=shipments')
   const circuits = page.getByRole('region', { name: 'Circuits', exact: true })
-  await expect(circuits.getByRole('row', { name: /ann shipments open .* 3 in \d/ })).toBeVisible()
+  await expect(circuits.getByRole('row', { name: /ann shipments open .* no such street .* 3 in \d/ })).toBeVisible()
   await circuits.getByRole('button', { name: 'Open a circuit' }).click()
   const dialog = page.getByRole('dialog')
   await dialog.getByLabel('Routing key').fill('bob')

@@ -209,6 +209,18 @@ test('the overview and the dead letters name an error queue, and advise no consu
   await expect(page.getByRole('button', { name: 'Return all' })).toBeVisible()
   await page.goto(`${broker.url}/channels/errors`)
   await expect(page.getByText('An error queue needs no consumer')).toBeVisible()
+
+  await broker.publish('mails', { payload: 'late' })
+  await broker.age('4 min')
+  await broker.fail('mails', 1, { action: 'deadLetter' })
+  await broker.api('DELETE', '/v1/channels/mails?force=true')
+  await page.reload()
+  await expect(page.getByText('An error queue needs no consumer')).toBeVisible()
+  await page.goto(broker.url)
+  await expect(row).toContainText('Error queue with 3 messages')
+  const { messages } = await broker.api('GET', '/v1/queues/errors/messages')
+  await page.goto(`${broker.url}/messages/${messages.at(-1).messageId}`)
+  await expect(summaryOf(page)).toContainText(/Waits in an error queue. It came (just now|\d+ s ago)/)
 })
 
 test('messages that a framework has published move to a named queue', async ({ page, broker }) => {

@@ -97,16 +97,45 @@ test('a filter searches on by itself, and says how far back it is', async ({ pag
   await expect(page.getByText('Searching older events')).toBeHidden()
 })
 
-test('the log names the user that was changed, and tells a move from a return', async ({ page, own: broker }) => {
-  await broker.api('POST', '/v1/config/apply', { channels: { errors: {}, work: {} } })
+test('the log says what was done to a user, a schedule or a point, and tells a move from a return', async ({
+  page,
+  own: broker,
+}) => {
+  await broker.api('POST', '/v1/config/apply', { channels: { errors: {}, work: {}, prices: { kind: 'stream' } } })
+  const schedule = { cron: '0 0 1 7 *', channel: 'work', payload: 1 }
+  await broker.api('PUT', '/v1/schedules/yearly', schedule)
+  await broker.api('PATCH', '/v1/schedules/yearly', { paused: 'audit' })
+  await broker.api('PUT', '/v1/schedules/yearly', { ...schedule, payload: 2 })
+  await broker.api('PATCH', '/v1/schedules/yearly', { paused: '' })
+  await broker.leat('point', 'create', 'prices', 'cache')
+  await broker.publish('prices', { payload: 1 })
+  await broker.leat('point', 'fail', 'prices', 'cache', '0', '--reason', 'timeout')
+  await broker.api('PATCH', '/v1/streams/prices/points/cache', { paused: 'repair' })
+  await broker.leat('point', 'skip', 'prices', 'cache', '0')
+  await broker.api('PATCH', '/v1/streams/prices/points/cache', { partitions: 2 })
+  await broker.api('PATCH', '/v1/streams/prices/points/cache', { paused: '' })
   const [id] = await broker.publish('errors', { payload: 1 })
   await broker.api('POST', '/v1/queues/errors/dead-letters/return', { all: true, to: 'work' })
   broker.token = (await broker.api('POST', '/v1/users', { name: 'ann', role: 'admin', token: true })).token
   await broker.api('POST', '/v1/users', { name: 'bob', role: 'auditor', token: true })
   await broker.api('PATCH', '/v1/users/bob', { disabled: true })
   await page.setExtraHTTPHeaders({ Authorization: `Bearer ${broker.token}` })
+  await broker.api('POST', '/v1/users/bob/tokens', { label: 'brief', ttl: '1ms' })
+  await page.goto(`${broker.url}/users`)
+  await expect(page.getByRole('row', { name: /expired/ })).toHaveText([/brief/])
   await page.goto(`${broker.url}/log`)
   for (const sentence of ['user bob altered by ann', 'token of bob created by ann', `message ${id} moved by test, to work`]) {
     await expect(page.getByRole('table')).toContainText(sentence)
   }
+  await expect(page.getByRole('cell', { name: /^(schedule|point) (?!.*(created|committed|placed))/ })).toHaveText([
+    'point cache resumed by test',
+    'point cache scaled to 2 partitions by test',
+    /^point cache moved past offset 0, which was skipped by (?!.*repair)/,
+    'point cache paused by test: repair',
+    /^point cache will retry offset 0, as reported by .*: timeout/,
+    'schedule yearly resumed by test',
+    'schedule yearly declared by test',
+    'schedule yearly paused by test: audit',
+    'schedule yearly declared by test',
+  ])
 })

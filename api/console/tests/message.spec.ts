@@ -220,6 +220,17 @@ test('a dead letter is corrected, and both messages lead to each other', async (
   await expect(page.getByRole('figure').first()).toContainText('"country": "GB", "net": 19.90')
   const { deliveries } = await broker.api('POST', '/v1/queues/life.taxes/poll', {})
   expect(deliveries).toMatchObject([{ routingKey: 'ann', headers: { shop: 7 }, payload: { country: 'GB' } }])
+
+  for (const payload of ['not json', '\xff\x00']) {
+    const [other] = await broker.publish('life.taxes', { payloadBase64: btoa(payload), contentType: 'text/plain' })
+    await broker.fail('life.taxes', 1, { action: 'deadLetter' })
+    await page.goto(`/messages/${other}`)
+    await page.getByRole('button', { name: 'Correct' }).click()
+    await dialog.getByLabel('Content type').and(dialog.locator('input')).fill('application/json')
+    await dialog.getByRole('button', { name: 'Correct' }).click()
+    await expect(dialog).toContainText('is not JSON')
+    expect((await broker.api('GET', `/v1/messages/${other}`)).state).toBe('dead')
+  }
 })
 
 test('a message shows the stack of its failure, and can be snoozed', async ({ page, broker }) => {

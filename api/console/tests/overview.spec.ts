@@ -195,14 +195,75 @@ test('an error queue stays in sight when its failures are expected, and their re
   await expect(page.getByText('All is well.')).toBeVisible()
 })
 
-test('a queue whose retries are in flight is not well, until one succeeds', async ({ page, own: broker }) => {
-  await broker.api('PUT', '/v1/channels/payments', {})
+test('a queue or a point that retries is not well, until an attempt succeeds', async ({ page, own: broker }) => {
+  await broker.api('POST', '/v1/config/apply', { channels: { payments: {}, prices: { kind: 'stream' } } })
+  await broker.leat('point', 'create', 'prices', 'cache')
+  await broker.publish('prices', { payload: 1 })
+  await broker.leat('point', 'fail', 'prices', 'cache', '0', '--reason', 'timeout')
   await broker.publish('payments', { payload: 1 })
   await broker.fail('payments', 1, { delay: '0s' })
   const { deliveries } = await broker.api('POST', '/v1/queues/payments/poll', { lease: '1h' })
   await page.goto(broker.url)
-  await expect(page.getByText('No alert is firing. Attempts fail and none succeeds in payments.')).toBeVisible()
+  const failing = page.getByRole('region', { name: 'Attempts fail' }).getByRole('listitem')
+  const point = /^Point cache of stream prices is retrying offset 0 after 1 failed attempt: timeout.*Review the point/
+  await expect(failing).toHaveText([/^Queue payments is retrying 1 failed message.*Review the queue/, point])
   await broker.api('POST', '/v1/queues/payments/ack', { receipts: [deliveries[0].receipt] })
+  await expect(failing).toHaveText([point])
+  await expect(page.getByText('No alert is firing.')).toBeVisible()
+  await broker.sql(`select leat.commit_point('prices', 'cache', 0, 0)`)
+  await expect(page.getByText('All is well.')).toBeVisible()
+
+  const paused = Object.fromEntries([...'abcdefgh'].map((name) => [name, { policy: { paused: 'repair' } }]))
+  await broker.api('POST', '/v1/config/apply', { channels: paused })
+  await page.getByRole('link', { name: '3 more queues or points' }).click()
+  await expect(page).toHaveURL(/\/channels\?paused=true$/)
+  await expect(page.getByRole('link', { name: 'h', exact: true })).toBeVisible()
+})
+
+test('an outbox in trouble comes first, with its rows and what to do', async ({ page, own: broker }) => {
+  const stream = { kind: 'stream' }
+  await broker.api('POST', '/v1/config/apply', {
+    channels: { 'leat-outbox.shop': stream, 'leat-outbox.bank': stream, mails: {} },
+  })
+  await broker.sql(`update leat.brokers set since = since - interval '1 h'`) // only a broker's own uptime counts as a wait
+  const report = (body: object) => broker.api('PUT', '/v1/outboxes/shop/report', body)
+  const cells = (region: string) => page.getByRole('region', { name: region, exact: true }).getByRole('cell')
+  const troubled = cells('Outboxes that need attention')
+  const advice = page.getByRole('region', { name: 'Outbox shop' })
+  await report({ forwarded: 40, expired: 2 })
+  await page.goto(broker.url)
+  await expect(page.getByText('All is well.')).toBeVisible()
+  await expect(cells('Outboxes')).toContainText(['bank', 'never reported', 'not known', 'shop', 'working', '0', '40', '2'])
+
+  await report({ waiting: 5, oldestSeconds: 3, failure: 'connection refused' })
+  await expect(troubled).toContainText(['shop', 'failing', '3 s', '5'])
+  await expect(advice).toContainText('connection refused')
+  await expect(page.getByText('All is well.')).toBeHidden()
+
+  await report({
+    waiting: 50,
+    oldestSeconds: 120,
+    refused: 12,
+    refusedRows: [{ row: 7, channel: 'mails', error: '<b>queue_full</b>' }],
+    setAside: 1,
+    setAsideRows: [{ row: 3, channel: 'mails', error: 'dedup_conflict' }],
+  })
+  await expect(troubled).toContainText(['shop', 'blocked', '2 min', '50'])
+  await expect(advice).toContainText(/leat outbox status --from URL.*Remove the cause.*leat outbox send/)
+  const rows = (name: RegExp) => page.getByRole('list', { name }).getByRole('listitem')
+  await expect(rows(/^Refused rows/)).toHaveText(['Row 7 for mails: <b>queue_full</b>', 'and 11 more'])
+  await expect(rows(/set aside/)).toHaveText(['Row 3 for mails: dedup_conflict'])
+  await expectAccessible(page)
+  await page.screenshot({ path: '/tmp/truth-wide.png' })
+  await page.setViewportSize(phone)
+  await expectFits(page)
+  await page.screenshot({ path: '/tmp/truth-phone.png', fullPage: true })
+
+  await report({})
+  await broker.sql(`update leat.outboxes set reported_at = reported_at - interval '10 min'`)
+  await expect(troubled).toContainText(['shop', 'silent', /10 min/, 'not known'])
+  await expect(advice).toContainText('leat outbox run shop --from URL')
+  await report({})
   await expect(page.getByText('All is well.')).toBeVisible()
 })
 

@@ -55,6 +55,9 @@ test('cancelled messages are counted before, and restored together or alone', as
     '1 message restored',
   )
   expect((await broker.api('GET', '/v1/channels/regret')).counts.ready).toBe(3)
+  await dialog.getByRole('button', { name: 'Close' }).click()
+  await expect(page.locator('main .note').first()).toContainText(/removed it .* console restored it .*, as message \d+/)
+  await expect(page.getByRole('button', { name: 'Restore' })).toHaveCount(0)
 })
 
 test('a large purge is one row, and a full queue of the same name gets what fits', async ({ page, broker }) => {

@@ -37,6 +37,17 @@ test('the console and the broker agree on rights, and a reader is offered no com
     await expect(page.getByRole('link', { name: /Try it|Republish|Audit/ })).toHaveCount(0)
   }
 
+  // Without the right read on its queue, a dead letter has no page.
+  const recovers = [...permissions.map((p) => ({ ...p, channels: 'shops' })), { rights: ['recover'], channels: 'shop.orders' }]
+  await broker.api('PATCH', '/v1/users/support', { permissions: recovers })
+  for (const address of ['/', '/channels/shop.orders', '/dead-letters?channel=shop.orders']) {
+    await page.goto(broker.url + address)
+    await expect(page.locator('main')).toContainText('shop.orders')
+    await expect(page.locator('main a[href^="/messages/"]'), address).toHaveCount(0)
+  }
+  await page.goto(`${broker.url}/messages/${ids[0]}`)
+  await expect(page.getByRole('alert')).toHaveText('To see this message, you need the right read on its channel.')
+
   const users = [
     ...['operator', 'auditor', 'monitor', 'application'].map((role) => ({ role, permissions: [] })),
     ...['#', '*', 'shop', 'shop.*', 'shop.#', '#.orders', '*.#.eu'].map((channels, i) => ({

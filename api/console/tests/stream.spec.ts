@@ -110,6 +110,9 @@ test('the past is read page by page, from an offset, a time or the beginning', a
   await page.getByLabel('Begin at').selectOption('a time')
   await page.getByRole('button', { name: 'Show' }).click()
   await expect(page.getByRole('button', { name: '{"n":0}', exact: true })).toBeInViewport()
+  await page.goBack()
+  await expect(page.getByRole('spinbutton', { name: 'Offset' })).toHaveValue('498')
+  await expect.poll(() => shown(page)).toEqual(numbers(498, 500))
 })
 
 test('a fast stream does not freeze the page, and a hidden page reads nothing', async ({ page, broker }) => {

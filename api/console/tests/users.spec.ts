@@ -30,12 +30,14 @@ test('an administrator lets people in, and each sees only what he may', async ({
 
     await page.getByRole('button', { name: 'Create a user' }).click()
     await dialog.getByLabel('Name', { exact: true }).fill('shop')
-    await dialog.getByLabel('Permissions').fill('publish,read:shop.#')
+    await dialog.getByLabel('Permissions').fill('publish,read:shop.#; cancel:my mails consume:mails')
     await dialog.getByRole('button', { name: 'Create a user' }).click()
     broker.token = (await dialog.locator('code').textContent()) ?? ''
     await dialog.getByRole('button', { name: 'Close' }).click()
-    await expect(page.getByRole('cell', { name: 'publish,read:shop.#' })).toBeVisible()
-    expect(await broker.api('GET', '/v1/session')).toMatchObject({ user: 'shop', role: 'application' })
+    await expect(page.getByText('publish,read:shop.#', { exact: true })).toBeVisible()
+    const session = await broker.api('GET', '/v1/session')
+    expect(session).toMatchObject({ user: 'shop', role: 'application' })
+    expect(session.permissions.map((p: { channels: string }) => p.channels).sort()).toEqual(['mails', 'my mails', 'shop.#'])
     await expectAccessible(page)
     await page.setViewportSize(phone)
     await expectFits(page)

@@ -91,7 +91,7 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
                   <td class="whole">
                     {messageId ? (
                       <>
-                        message <MessageLink id={messageId} /> <Why of={{ reason }} />
+                        message <MessageLink id={messageId} channel={channel} /> <Why of={circuit} />
                       </>
                     ) : (
                       reason

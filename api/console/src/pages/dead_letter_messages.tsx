@@ -104,7 +104,7 @@ function Row({ of, why, select }: { of: DeadLetter; why: boolean; select?: VNode
       <tr>
         {select && <td class="pick">{select}</td>}
         <td>
-          <MessageLink id={of.messageId} />
+          <MessageLink id={of.messageId} channel={of.channel} />
         </td>
         <td>
           <KeyName of={of.routingKey} />

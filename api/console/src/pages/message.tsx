@@ -26,7 +26,11 @@ export default function MessagePage() {
   if (!message.data) {
     return (
       <Page title={`Message ${path.id}`}>
-        <Response of={message}>{() => null}</Response>
+        {message.error?.status === 403 ? (
+          <Note kind="bad">To see this message, you need the right read on its channel.</Note>
+        ) : (
+          <Response of={message}>{() => null}</Response>
+        )}
       </Page>
     )
   }
@@ -50,22 +54,20 @@ function Story({ of: message }: { of: Message }) {
   const parent = members.find((m) => m.messageId === own?.parentMessageId)
   const erasure = origin.find((e) => e.kind === 'message.erased') // the origin has the payload of its copies, too
   const erased = !!erasure || isErased(message)
+  const copies = members.filter((m) => m.parentMessageId === id)
+  const successor = copies.findLast((m) => m.cause === 'republish' && m.channel === message.channel)
+  const restorable = ['purged', 'expired'].includes(state)
   const failed = state === 'dead' || own?.forwarded?.outcome === 'failed'
   return (
     <Page
       title={`Message ${id}`}
       about={<State of={state} cancelled={message.cancelled} moved={own} />}
-      actions={<Commands of={message} member={own} parent={parent} erased={erased} />}
+      actions={<Commands of={message} member={own} parent={parent} restorable={restorable && !erased && !successor} />}
     >
       {events.length > 0 && (
         <Note kind={failed ? 'warn' : state === 'acked' ? 'good' : 'plain'}>
-          <Now
-            of={message}
-            member={own}
-            erased={erased}
-            events={complete ? events : []}
-            copies={members.filter((m) => m.parentMessageId === id)}
-          />{' '}
+          <Now of={message} member={own} erased={erased} events={complete ? events : []} copies={copies} />{' '}
+          {successor && <Successor of={successor} verb={restorable ? 'restored' : 'republished'} />}
           {erasure && <Erased by={erasure} />}
           {own && <Arrival of={own} parent={parent} />}
         </Note>
@@ -217,6 +219,16 @@ function Now({ of, member, events, copies, erased }: NowProps) {
   }
 }
 
+/** Says who has put a copy of the message back into its channel. */
+function Successor({ of: { messageId, events }, verb }: { of: Member; verb: string }) {
+  const [copied] = events
+  return (
+    <>
+      {copied?.actor ?? 'Somebody'} {verb} it {copied && <Ago at={copied.at} />}, as message <MessageLink id={messageId} />.{' '}
+    </>
+  )
+}
+
 function Erased({ by }: { by: Event }) {
   return (
     <>
@@ -247,7 +259,8 @@ function Death({ of, cause }: { of: Message; cause?: Event }) {
       Dead letter:{' '}
       {reasons[reason] ?? (
         <>
-          {reason === 'retries_exhausted' && `all ${of.attempts} attempts failed, and `}
+          {reason === 'retries_exhausted' &&
+            `${of.attempts === 1 ? 'its only attempt' : `all ${of.attempts} attempts`} failed, and `}
           {timedOut ? 'its consumer did not settle it in time,' : cause?.actor ? `${cause.actor} gave it back` : 'it failed'}{' '}
           {ago}
           {detail && <> with “{said.length > 100 ? `${said.slice(0, 100)}…` : said}”</>}
@@ -271,6 +284,7 @@ function Waiting({ of, events }: { of: Message; events: Event[] }) {
   ).data
   const ahead = sameKey?.messages.find((m) => m.state !== 'dead' && m.messageId < of.messageId)
   const failed = events.findLast((e) => e.kind === 'message.retried')
+  const came = events.findLast((e) => ['message.published', 'message.copied', 'message.recovered'].includes(e.kind))
   const { snoozed } = dataOf(events.findLast((e) => e.kind.startsWith('message.')))
   return (
     <>
@@ -285,7 +299,13 @@ function Waiting({ of, events }: { of: Message; events: Event[] }) {
         </>
       ) : (
         <>
-          Waits for a consumer. It came <Ago at={of.publishedAt} />.
+          {of.forwardedFrom?.outcome === 'failed' ? 'Waits in an error queue.' : 'Waits for a consumer.'}
+          {came && (
+            <>
+              {' '}
+              It came <Ago at={came.at} />.
+            </>
+          )}
         </>
       )}
       {failed && of.attempts > 0 && dataOf(failed).detail && ` ${failed.actor} gave it back with “${dataOf(failed).detail}”.`}

@@ -14,7 +14,17 @@ type Message = Schemas['StoredMessage']
 type Member = Schemas['LineageMessage']
 
 /** What can be done with a message in its present state. member is its entry in the lineage, and parent that of its source. */
-export function Commands({ of, member, parent, erased }: { of: Message; member?: Member; parent?: Member; erased: boolean }) {
+export function Commands({
+  of,
+  member,
+  parent,
+  restorable,
+}: {
+  of: Message
+  member?: Member
+  parent?: Member
+  restorable: boolean
+}) {
   const { channel } = of
   const waits = of.state === 'delayed' || of.state === 'ready'
   // If the user may not read the source, only the broker knows whether the message can return.
@@ -32,7 +42,7 @@ export function Commands({ of, member, parent, erased }: { of: Message; member?:
       )}
       <ReturnOne of={of} source={parent?.channel} over={!inErrorQueue || of.state !== 'ready'} />
       <MoveOne of={of} />
-      <Restore label="Restore" over={erased || !['purged', 'expired'].includes(of.state)} queue={channel} of={{ ids }} />
+      <Restore label="Restore" over={!restorable} queue={channel} of={{ ids }} />
       {of.state === 'discarded' && <Recall of={of} />}
       <TakeAway of={of} over={of.state !== 'inFlight'} />
       <DeliverNow of={of} over={of.state !== 'delayed'} />

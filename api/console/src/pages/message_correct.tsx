@@ -40,7 +40,8 @@ export function Correct({ of }: { of: Schemas['StoredMessage'] }) {
         const result = await call('post', '/v1/queues/{name}/dead-letters/{id}/correct', { path: { name: channel, id }, body })
         return (
           <Note kind={result.circuitOpen || result.deadLettered ? 'warn' : 'good'}>
-            Message <MessageLink id={result.messageId} /> in <ChannelLink name={result.channel} /> replaces the dead letter.
+            Message <MessageLink id={result.messageId} channel={result.channel} /> in <ChannelLink name={result.channel} />{' '}
+            replaces the dead letter.
             {result.circuitOpen && (
               <p>
                 The circuit of its routing key still holds back the other messages. Close it once the correction is processed.
@@ -64,10 +65,9 @@ export function Correct({ of }: { of: Schemas['StoredMessage'] }) {
 }
 
 function Fields({ current, values: now, changes, set, field }: Form<ReturnType<typeof fieldsOf>, Schemas['StoredMessage']>) {
-  const badPayload =
-    changes.payload !== undefined && isJSON(now.contentType)
-      ? faultOf(changes.payload, 'For a text, change the content type.')
-      : ''
+  const needsJSON = isJSON(now.contentType) && (changes.payload !== undefined || changes.contentType !== undefined)
+  const badPayload = needsJSON && now.payload !== undefined ? faultOf(now.payload, 'For a text, change the content type.') : ''
+  const badType = needsJSON && now.payload === undefined ? 'The payload is not text, so it is not JSON.' : ''
   const badHeaders = now.headers.trim() && faultOf(now.headers)
   return (
     <>
@@ -90,8 +90,8 @@ function Fields({ current, values: now, changes, set, field }: Form<ReturnType<t
         <input {...field('headers')} ref={(e) => e?.setCustomValidity(badHeaders)} />
       </Field>
       <div class="fields">
-        <Field name="Content type">
-          <input {...field('contentType')} required />
+        <Field name="Content type" hint={badType}>
+          <input {...field('contentType')} ref={(e) => e?.setCustomValidity(badType)} required />
         </Field>
         <Field name="Routing key">
           <input {...field('routingKey')} maxLength={255} />

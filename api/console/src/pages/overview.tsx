@@ -8,7 +8,7 @@ import { Chart, overTime } from '../ui/chart'
 import { Page, Response, Section } from '../ui/page'
 import { SpanChoice, useTime } from '../ui/past'
 import { Facts } from '../ui/table'
-import { Ago, Card, ChannelLink, Figure } from '../ui/value'
+import { Ago, Card, ChannelLink, Figure, MessageLink } from '../ui/value'
 import { Verdict } from './overview_alerts'
 import { Outboxes } from './overview_outboxes'
 import { problemsOf } from './overview_problems'
@@ -19,9 +19,10 @@ import { Expected } from './overview_trouble'
 function useOverview(allExpected: boolean) {
   const [limit, setLimit] = useState(100)
   const overview = useGet('/v1/overview', { query: { limit } }, { every: 5 })
-  const { alerts = [], expected = [], deadLetterBacklogs = [] } = overview.data ?? {}
+  const { alerts = [], expected = [], deadLetterBacklogs = [], failing = [] } = overview.data ?? {}
   const needed = Math.max(
     deadLetterBacklogs.length + 1,
+    failing.length + 1,
     ...[...alerts, ...(allExpected ? expected : [])].map(({ count }) => count),
   )
   useEffect(() => {
@@ -78,7 +79,15 @@ function Numbers({ of: { ready, delayed, retrying, inFlight, dead, backlogs } }:
       <Card name="In flight" value={<Figure of={inFlight} />} about="not acked yet" />
       <Card
         name="Oldest waiting message"
-        value={oldest ? <Link href={`/messages/${oldest.oldestMessageId}`}>{span(oldest.waitSeconds)}</Link> : '–'}
+        value={
+          oldest?.oldestMessageId ? (
+            <MessageLink id={oldest.oldestMessageId} channel={oldest.queue}>
+              {span(oldest.waitSeconds)}
+            </MessageLink>
+          ) : (
+            '–'
+          )
+        }
         about={oldest && <ChannelLink name={oldest.queue} />}
       />
       <Card

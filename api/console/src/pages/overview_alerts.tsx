@@ -1,9 +1,11 @@
 import type { UseQueryResult } from '@tanstack/preact-query'
 import { Link } from 'wouter-preact'
-import { address, type Refusal, type Schemas } from '../api'
+import type { Refusal, Schemas } from '../api'
 import { count, many, moment } from '../format'
 import { Note, Refused } from '../ui/page'
-import { expecting, ofChannel, type Problem } from './overview_problems'
+import { FindingText } from './overview_finding'
+import { Outboxes } from './overview_outboxes'
+import { expecting, hasRow, ofOutbox, type Problem } from './overview_problems'
 import { Trouble } from './overview_trouble'
 
 const shown = 3 // findings shown per alert until the user expands it
@@ -32,27 +34,19 @@ export function Verdict(verdict: VerdictProps) {
   )
   const faults = examination?.data?.checks.filter((check) => !check.ok && !check.alert) ?? []
   const findings = faults.map(({ detail = '', mend }) => ({ detail, fix: mend }))
-  // Findings about a channel appear in its table row instead.
-  const others = [{ name: 'doctor', title: 'Database', count: faults.length, findings }, ...alerts].filter(
-    ({ findings }: Schemas['Alert']) => !findings.every(ofChannel),
-  )
-  const remark = paused.length > 0 && (
-    <p>
-      Paused:{' '}
-      {paused
-        .slice(0, 5)
-        .map(({ kind, name, reason }) => `${kind === 'schedule' ? 'schedule ' : ''}${name} (${reason})`)
-        .join(', ')}
-      {paused.length > 5 && ` and ${count(paused.length - 5)} more`}
-    </p>
-  )
+  const failing = (of.failing ?? []).filter((finding) => !ofOutbox(finding))
+  const others: Schemas['Alert'][] = [
+    { name: 'doctor', title: 'Database', count: faults.length, findings },
+    ...alerts.filter(({ findings }) => !findings.every(hasRow)),
+    { name: 'failing', title: 'Attempts fail', notice: true, count: failing.length, findings: failing },
+  ].filter(({ count }) => count > 0)
   const calm = faults.length + alerts.length === 0
   return (
     <>
       {calm && <Calm {...verdict} pauses={paused.length} />}
       {examination?.error && !failed && <Refused error={examination.error} />}
       {others.length > 0 && (
-        <Note kind={others.every(({ notice }: Schemas['Alert']) => notice) ? 'warn' : 'bad'}>
+        <Note kind={others.every(({ notice }) => notice) ? 'warn' : 'bad'}>
           <div class="alerts">
             {others.map((alert) => (
               <Alert key={alert.name} of={alert} />
@@ -61,8 +55,32 @@ export function Verdict(verdict: VerdictProps) {
         </Note>
       )}
       <Trouble of={of} problems={troubled} />
-      {remark && <Note kind="warn">{remark}</Note>}
+      <Outboxes of={of} troubled />
+      {paused.length > 0 && <Pauses of={paused} />}
     </>
+  )
+}
+
+/** Names the first pauses, and leads to the lists that have the others. */
+function Pauses({ of }: { of: Schemas['Pause'][] }) {
+  const named = of.slice(0, 5)
+  const rest = of.slice(named.length)
+  const schedules = rest.filter(({ kind }) => kind === 'schedule').length
+  const more = (n: number, noun: string, nouns: string, path: string) =>
+    n > 0 && (
+      <>
+        {' and '}
+        <Link href={`${path}?paused=true`}>{many(n, `more ${noun}`, `more ${nouns}`)}</Link>
+      </>
+    )
+  return (
+    <Note kind="warn">
+      <p>
+        Paused: {named.map(({ kind, name, reason }) => `${kind === 'schedule' ? 'schedule ' : ''}${name} (${reason})`).join(', ')}
+        {more(rest.length - schedules, 'queue or point', 'queues or points', '/channels')}
+        {more(schedules, 'schedule', 'schedules', '/schedules')}
+      </p>
+    </Note>
   )
 }
 
@@ -82,15 +100,8 @@ function Calm({ of, troubled, examination, pauses, failed, asOf }: VerdictProps 
   const failing = expecting(of, 'LeatAttemptsFail', 'LeatMessagesKeepFailing')
   const excused = (of.alertBacklogs ?? []).filter(({ queue }) => failing.has(queue))
   const retrying = excused.reduce((rest, b) => rest - (b.retrying ?? 0), of.retrying)
-  const [first, ...more] = of.failingQueues ?? []
-  if (first || pauses + troubled.length + retrying > 0) {
-    return (
-      <Note>
-        No alert is firing. {retrying > 0 && `${many(retrying, 'message waits', 'messages wait')} for a retry. `}
-        {first &&
-          `Attempts fail and none succeeds in ${first}${more.length > 0 ? ` and ${many(more.length, 'other queue')}` : ''}.`}
-      </Note>
-    )
+  if (of.failing || pauses + troubled.length + retrying > 0) {
+    return <Note>No alert is firing. {retrying > 0 && `${many(retrying, 'message waits', 'messages wait')} for a retry.`}</Note>
   }
   return <Note kind="good">All is well.</Note>
 }
@@ -98,12 +109,9 @@ function Calm({ of, troubled, examination, pauses, failed, asOf }: VerdictProps 
 function Alert({ of: { title, count: all, findings } }: { of: Schemas['Alert'] }) {
   const list = (some: Schemas['Finding'][]) => (
     <ul class="plain">
-      {some.map(({ detail, fix, labels }) => (
-        <li key={detail}>
-          {detail.replace(/^./, (first) => first.toUpperCase())} {fix && <code>{fix}</code>}
-          {labels?.schedule && (
-            <Link href={address('/schedules', { query: { search: labels.schedule } })}>Review the schedule</Link>
-          )}
+      {some.map((finding) => (
+        <li key={finding.detail}>
+          <FindingText of={finding} />
         </li>
       ))}
     </ul>

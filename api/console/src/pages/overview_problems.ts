@@ -157,7 +157,12 @@ function wordingOf(alert: string, queue?: Schemas['Backlog'], errorQueue?: Schem
 const channelOf = ({ labels }: Schemas['Finding']) =>
   labels?.vhost ? undefined : (labels?.queue ?? labels?.stream ?? labels?.exchange)
 
-export const ofChannel = (finding: Schemas['Finding']) => channelOf(finding) !== undefined
+const ofChannel = (finding: Schemas['Finding']) => channelOf(finding) !== undefined
+
+export const ofOutbox = ({ labels }: Schemas['Finding']) => labels?.outbox !== undefined
+
+/** Reports whether a finding is shown with its channel or outbox, instead of under its alert. */
+export const hasRow = (finding: Schemas['Finding']) => ofChannel(finding) || ofOutbox(finding)
 
 export interface Problem {
   channel: string

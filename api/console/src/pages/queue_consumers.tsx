@@ -74,7 +74,8 @@ export function Consumers({ of: channel, holdsFailures }: { of: string; holdsFai
                   </td>
                   <td class="number">{c.inFlight ? <Link href={inFlightOf(c)}>{count(c.inFlight)}</Link> : c.inFlight}</td>
                   <td>
-                    {c.heldSince && <Ago at={c.heldSince} />} {c.oldestMessageId && <MessageLink id={c.oldestMessageId} />}
+                    {c.heldSince && <Ago at={c.heldSince} />}{' '}
+                    {c.oldestMessageId && <MessageLink id={c.oldestMessageId} channel={channel} />}
                   </td>
                   <td class="number">{brief(c.delivered)}</td>
                   <td class="number">{brief(c.acked)}</td>

@@ -34,7 +34,8 @@ export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
       )}
       {!!policy?.deliveryRate && (
         <Note>
-          The queue delivers at most {policy.deliveryRate} messages per second, however many consumers it has. That is its{' '}
+          The queue delivers at most {policy.deliveryRate} {policy.deliveryRate === 1 ? 'message' : 'messages'} per second,
+          however many consumers it has. That is its{' '}
           <Link href={address(channelPath(name), { query: { tab: 'settings', asOf } })}>delivery rate</Link>.
         </Note>
       )}
@@ -180,7 +181,7 @@ function Retrying({ queue, routingKey }: { queue: string; routingKey: string }) 
     <Response of={useDryRun('/v1/queues/{name}/retry', { path: { name: queue }, body })}>
       {({ retried }) => (
         <p>
-          <strong>{many(retried, 'message waits', 'messages wait')}</strong> for a retry. This ends their backoff. Delayed and
+          <strong>{many(retried, 'message waits', 'messages wait')}</strong> for a retry. This ends the backoff. Delayed and
           snoozed messages and dead letters stay as they are.
         </p>
       )}
@@ -257,7 +258,8 @@ function Purge({ of: { name, counts } }: { of: Schemas['Channel'] }) {
         const { purged, warning } = await call('post', '/v1/queues/{name}/purge', { path: { name }, body: {} })
         return withWarning(
           <>
-            {many(purged, 'message')} left the queue. The log keeps them. <UndoLink queue={name} messages={purged} />
+            {many(purged, 'message')} left the queue. The log keeps {purged === 1 ? 'it' : 'them'}.{' '}
+            <UndoLink queue={name} messages={purged} />
           </>,
           warning,
         )
@@ -365,7 +367,7 @@ function Failures({ of: channel }: { of: string }) {
   const failures = useGet('/v1/failures', { query: { channel, limit: 10 } }, { every: 15 })
   return (
     <Section title="Failing keys">
-      <Response of={failures}>
+      <Response of={failures} rest="leat failures lists more.">
         {({ failures }) => (
           <Table
             stacked
@@ -388,7 +390,7 @@ function Failures({ of: channel }: { of: string }) {
                   {count(f.dead)}
                 </td>
                 <td data-label="Last message">
-                  <MessageLink id={f.lastMessage} />
+                  <MessageLink id={f.lastMessage} channel={channel} />
                 </td>
                 <td data-label="Last failure">
                   <Ago at={f.lastAt} />

@@ -251,6 +251,7 @@ export default function StreamLive({ channel }: { channel: Channel }) {
   const [query, setQuery] = useSearchParams()
   const filter = { from: query.get('from') ?? '', key: query.get('key') ?? '', text: query.get('text') ?? '' }
   const [from, setFrom] = useState(filter.from || 'latest')
+  useLayoutEffect(() => setFrom(filter.from || 'latest'), [query.toString()]) // Back changes the address, and the form follows
   const [times, setTimes] = useState(0) // incremented to begin at the same place again
   function beginAt(offset: number) {
     setFrom(String(offset))

@@ -61,7 +61,9 @@ function Users({ editable }: { editable: boolean }) {
                 </td>
                 <td data-label="Role">{user.role}</td>
                 <td data-label="Permissions" class="double">
-                  {[...permissionLines(user.permissions), ...user.claims.map((c) => `everybody with ${c}`)].join('; ')}
+                  {[...permissionLines(user.permissions), ...user.claims.map((c) => `everybody with ${c}`)].map((line) => (
+                    <div key={line}>{line}</div>
+                  ))}
                 </td>
                 <td data-label="Since">
                   <Ago at={user.createdAt} />
@@ -100,7 +102,10 @@ function Tokens({ of, editable }: { of: Schemas['Token'][]; editable: boolean })
             <Ago at={token.createdAt} />
           </td>
           <td data-label="Last used">{token.lastUsedAt ? <Ago at={token.lastUsedAt} /> : 'never'}</td>
-          <td data-label="Expires">{token.expiresAt ? <Ago at={token.expiresAt} /> : 'never'}</td>
+          <td data-label="Expires">
+            {token.expiresAt && Date.parse(token.expiresAt) <= Date.now() && <span class="state dead">expired</span>}{' '}
+            {token.expiresAt ? <Ago at={token.expiresAt} /> : 'never'}
+          </td>
           <td class="whole">
             {editable && (
               <div class="actions">
@@ -128,14 +133,23 @@ function Tokens({ of, editable }: { of: Schemas['Token'][]; editable: boolean })
 /** Writes permissions as the command line takes them: publish,consume:orders.# */
 const permissionLines = (permissions: Schemas['Permission'][]) => permissions.map((p) => `${p.rights.join(',')}:${p.channels}`)
 
-const readPermissions = (text: string): Schemas['Permission'][] =>
+/** Where a further permission begins in a line. A pattern may contain spaces, commas and colons, so these end it only before a right. */
+const nextPermission = /(?<=:.*)(?:;\s*(?=[\w, ]+:|$)|[,\s]+(?=(?:(?:configure|publish|consume|cancel|recover|read)[, ]*)+:))/
+
+function splitLine(line: string): string[] {
+  const next = nextPermission.exec(line)
+  return next ? [line.slice(0, next.index), ...splitLine(line.slice(next.index + next[0].length))] : [line]
+}
+
+/** Reads permissions from their lines, or from a list in one line. Those that the user has already are never split. */
+const readPermissions = (text: string, present: Schemas['Permission'][] = []): Schemas['Permission'][] =>
   text
     .split('\n')
-    .map((line) => line.trim())
+    .flatMap((line) => (permissionLines(present).includes(line) ? line : splitLine(line.trim())))
     .filter(Boolean)
     .map((line) => {
       const [rights = '', channels = ''] = line.split(/:(.*)/)
-      return { rights: rights.split(',').map((r) => r.trim()), channels }
+      return { rights: rights.split(',').map((r) => r.trim()), channels: channels.trim() }
     })
 
 interface Account {
@@ -158,7 +172,7 @@ function RightsFields({ values, field }: AccountForm) {
       </Field>
       <Field
         name="Permissions"
-        hint="One a line: the rights configure, publish, consume, cancel, recover or read, a colon, and the channels. * is one word of a name, # any number."
+        hint="One on each line: the rights configure, publish, consume, cancel, recover or read, a colon, and the channels. * is one word of a name, # any number."
       >
         <textarea {...field('permissions')} placeholder="publish,consume:orders.#" />
       </Field>
@@ -227,8 +241,11 @@ function Alter({ user }: { user: string }) {
         disabled,
       })}
       edits
-      run={async ({ changes: { permissions, ...others } }) => {
-        const body = { ...others, permissions: permissions === undefined ? undefined : readPermissions(permissions) }
+      run={async ({ current, changes: { permissions, ...others } }) => {
+        const body = {
+          ...others,
+          permissions: permissions === undefined ? undefined : readPermissions(permissions, current.permissions),
+        }
         await call('patch', '/v1/users/{user}', { path, body })
         return 'The change counts at once, also for open connections.'
       }}
@@ -282,7 +299,7 @@ function NewToken({ user }: { user: string }) {
     >
       {({ field }) => (
         <>
-          <Field name="Label" hint="Such as the machine. So you can revoke it alone.">
+          <Field name="Label" hint="Such as the machine that uses it, so that you know which token to revoke.">
             <input {...field('label')} />
           </Field>
           <Field name="Expires after, in days" hint="Empty: never.">

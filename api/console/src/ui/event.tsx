@@ -28,6 +28,14 @@ interface Data {
   /** Whether a redrive has returned messages from an error queue, or else moved them to a queue that somebody has named. */
   returned?: boolean
   moved?: boolean
+  /** Only a pause or a resume of a schedule repeats the time of its declaration. */
+  declared_at?: string
+  // Of a replication point.
+  failures?: { offset?: number }
+  partitions?: number
+  positions?: object
+  singleActive?: boolean
+  match?: unknown
 }
 
 export const dataOf = (event?: Event) => (event?.data ?? {}) as Data
@@ -57,10 +65,45 @@ const kinds: Record<string, [what: string, by: string, colour: string]> = {
   republish: ['republished', 'by', 'ready'],
 }
 
+/** Reports whether an event pauses or resumes its subject. Other events of points and schedules only repeat the pause. */
+function isPause(event: Event): boolean {
+  const data = dataOf(event)
+  if (event.kind === 'schedule.declared') {
+    return data.declared_at !== undefined
+  }
+  return (
+    ['channel.altered', 'point.altered'].includes(event.kind) &&
+    Object.keys(data)
+      .filter((key) => key !== 'point')
+      .join() === 'paused'
+  )
+}
+
+/** Says what an event has done to a point, unless it has only changed how the point handles failures. */
+function changeOfPoint({ outcome = '', failures, partitions, positions = {}, singleActive, match }: Data): string | undefined {
+  if (partitions !== undefined) {
+    return Object.keys(positions).length > 0
+      ? `scaled to ${partitions} partitions`
+      : `made ${singleActive ? 'single-active' : 'no longer single-active'}`
+  }
+  const offset = `offset ${failures?.offset}`
+  const outcomes: Record<string, string> = {
+    retry: `will retry ${offset}, as reported`,
+    stopped: 'stopped',
+    parked: `moved past ${offset}, which was parked`,
+    skipped: `moved past ${offset}, which was skipped`,
+    lost: 'moved past messages that retention had removed, which were committed',
+    placed: 'placed at the oldest message',
+    checked: 'accepted after its reset',
+    tried: 'tried again',
+  }
+  return match === undefined ? outcomes[outcome] : 'given another filter'
+}
+
 function kindOf(event: Event): (typeof kinds)[string] {
   const data = dataOf(event)
-  if (event.kind === 'channel.altered' && Object.keys(data).join() === 'paused') {
-    return [data.paused ? 'queue paused' : 'queue resumed', 'by', 'delayed'] // how pausing or resuming the queue is labeled in a message's history
+  if (event.kind === 'channel.altered' && isPause(event)) {
+    return [data.paused ? 'queue paused' : 'queue resumed', 'by', 'delayed']
   }
   if (data.snoozed) {
     return ['snoozed', 'by', 'delayed']
@@ -85,8 +128,11 @@ function kindOf(event: Event): (typeof kinds)[string] {
 const named = ['user', 'schedule', 'point', 'relay', 'mirror', 'vhost']
 
 /** Spells out the kind of an event, with the name of its subject: user ann altered. */
-function labelOf({ kind, data }: Event): string {
-  const [topic = '', verb] = kind.replaceAll('_', ' ').split('.')
+function labelOf(event: Event): string {
+  const { kind, data } = event
+  const [topic = '', plain] = kind.replaceAll('_', ' ').split('.')
+  const pause = isPause(event) && (dataOf(event).paused ? 'paused' : 'resumed')
+  const verb = pause || (kind === 'point.altered' && changeOfPoint(dataOf(event))) || plain
   const names = (data ?? {}) as Record<string, string | undefined>
   const subject = topic === 'token' ? names.user && `of ${names.user}` : named.includes(topic) && names[topic]
   return [topic, subject, verb].filter(Boolean).join(' ')
@@ -143,8 +189,8 @@ export function Happened({ of: event, took, times: repeats = 1 }: { of: Event; t
       {took !== undefined ? `, for ${span(took)}` : event.dueAt && `, ${times[event.kind] ?? 'due'} ${near(event.dueAt)}`}
       {event.expiresAt && `, expires ${near(event.expiresAt)}`}
       {event.priority ? `, priority ${event.priority}` : ''}
-      {outcome === 'lost' && ': it has skipped messages that retention had removed'}
-      {paused && `: ${paused}`}
+      {paused && (pausedSaysWhy || isPause(event)) && `: ${paused}`}
+      {paused && event.kind.startsWith('channel.') && !isPause(event) && `, and paused: ${paused}`}
       {!pausedSaysWhy && (detail || errorClass || reason) && (
         <>
           {': '}

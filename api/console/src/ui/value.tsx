@@ -3,6 +3,7 @@ import { useEffect, useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import { address, type Schemas } from '../api'
 import { brief, count, moment, span } from '../format'
+import { someChannel, useRights } from '../rights'
 
 /** What a channel is, in words: FIFO queue, topic exchange. */
 export const kindOf = ({ kind, mode, type }: Pick<Schemas['Channel'], 'kind' | 'mode' | 'type'>) =>
@@ -42,11 +43,16 @@ export function ChannelLinks({ names }: { names: string[] }) {
   )
 }
 
-export function MessageLink({ id }: { id: number }) {
-  return (
-    <Link href={`/messages/${id}`} class="id">
-      {id}
+/** Leads to the page of a message, unless the user may not read its channel. Without a channel, any readable one is enough. */
+export function MessageLink({ id, channel, children }: { id: number; channel?: string; children?: ComponentChildren }) {
+  const may = useRights()
+  const style = children ? undefined : 'id'
+  return may('read', channel ?? someChannel) ? (
+    <Link href={`/messages/${id}`} class={style}>
+      {children ?? id}
     </Link>
+  ) : (
+    <span class={style}>{children ?? id}</span>
   )
 }
 
