@@ -908,7 +908,7 @@ class ErrorFrame(TypedDict):
 
 class ErrorQueue(TypedDict):
     fix: NotRequired[str]
-    """a command of leat that returns the messages that consumers have failed; absent if they have only expired or overflowed"""
+    """a command of leat that returns the messages that consumers have failed, with the placeholder QUEUE if their queues were deleted; absent if they have only expired or overflowed"""
     messages: int
     """all its ready and delayed messages"""
     notForwarded: NotRequired[int]
@@ -1278,6 +1278,10 @@ class KeyCircuit(TypedDict):
     """what closing the circuit would recover or let expire; absent if deadLetters is"""
     deadLetters: NotRequired[int]
     """dead letters of the routing key now; absent with asOf, and while the queue views are rebuilt"""
+    detail: NotRequired[str]
+    """the reason that the last consumer of the message gave, while that is a dead letter; absent if deadLetters is"""
+    errorClass: NotRequired[str]
+    """the error class that it gave"""
     messageId: NotRequired[int]
     """open: the dead letter that opened the circuit; halfOpen and closing: the probe message"""
     openedAt: str
@@ -1840,8 +1844,8 @@ class Overview(TypedDict):
     """findings that raise no alert, because expectedAlerts or expectedWait declares them normal"""
     expectedErrorQueues: NotRequired[list[ErrorQueue]]
     """the error queues that errorQueues leaves out, because their failures are expected"""
-    failingQueues: NotRequired[list[str]]
-    """all queues whose attempts fail while none succeeds, whether the retries are delayed, due or in flight; without those that have an alert for it, or expect one"""
+    failing: NotRequired[list[Finding]]
+    """up to 10 queues, replication points and outboxes whose attempts fail while none succeeds; without those that have an alert for it, or expect one"""
     inFlight: int
     lags: list[ReaderLag]
     """up to 10 replication points and mirrors that are behind, the oldest unread message first"""
