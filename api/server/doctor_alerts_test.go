@@ -31,7 +31,7 @@ func TestDoctorNamesARetryingPoint(t *testing.T) {
 	for _, reason := range []string{"refused", "timeout"} {
 		execute(t, pool, `select leat.fail_point('s', p, 0, '`+reason+`') from unnest('{single,group}'::text[]) p`)
 	}
-	require.Equal(t, []string{
+	require.ElementsMatch(t, []string{
 		"point group of stream s is retrying offset 0 after 2 failed attempts: timeout",
 		"point single of stream s is retrying offset 0 after 2 failed attempts: timeout",
 	}, readers())

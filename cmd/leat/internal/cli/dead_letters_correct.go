@@ -63,7 +63,7 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 		switch text := payloadText(req.PayloadBase64); {
 		case req.PayloadBase64 != nil && req.ContentType != "":
 			f.warnOfInvalidJSON(c, req.PayloadBase64)
-		case api.IsJSON(req.ContentType): // the payload stays, and may not fit its new type
+		case req.ContentType != "" && api.IsJSON(req.ContentType): // the payload stays, and may not fit its new type
 			if corrected, unread := c.broker.Message(c.ctx(), result.MessageID); unread == nil {
 				f.warnOfInvalidJSON(c, corrected.Bytes())
 			}
