@@ -79,7 +79,7 @@ test('an error queue lists where its messages failed, and returns them', async (
   await page.locator('main .empty').getByRole('link', { name: 'all.errors' }).click()
   await expect(page.getByRole('table').getByRole('row')).toHaveText([
     /Details/,
-    /failed in all.billing.*card declined/,
+    /failed in all.billing (just now|.* ago).*card declined/,
     /failed in all.mails.*no such mailbox/,
     /failed in all.parcels.*no address/,
     /failed in all.keeps.*no stock/,

@@ -254,10 +254,8 @@ test('an outbox in trouble comes first, with its rows and what to do', async ({ 
   await expect(rows(/^Refused rows/)).toHaveText(['Row 7 for mails: <b>queue_full</b>', 'and 11 more'])
   await expect(rows(/set aside/)).toHaveText(['Row 3 for mails: dedup_conflict'])
   await expectAccessible(page)
-  await page.screenshot({ path: '/tmp/truth-wide.png' })
   await page.setViewportSize(phone)
   await expectFits(page)
-  await page.screenshot({ path: '/tmp/truth-phone.png', fullPage: true })
 
   await report({})
   await broker.sql(`update leat.outboxes set reported_at = reported_at - interval '10 min'`)

@@ -8,7 +8,7 @@ import { Chart, overTime } from '../ui/chart'
 import { Page, Response, Section } from '../ui/page'
 import { SpanChoice, useTime } from '../ui/past'
 import { Facts } from '../ui/table'
-import { Ago, Card, ChannelLink, Figure, MessageLink } from '../ui/value'
+import { Ago, Card, ChannelLink, Figure } from '../ui/value'
 import { Verdict } from './overview_alerts'
 import { Outboxes } from './overview_outboxes'
 import { problemsOf } from './overview_problems'
@@ -71,7 +71,9 @@ export default function Overview() {
 }
 
 function Numbers({ of: { ready, delayed, retrying, inFlight, dead, backlogs } }: { of: Schemas['Overview'] }) {
+  const may = useRights()
   const oldest = backlogs.find((backlog) => backlog.oldestMessageId)
+  const wait = oldest ? span(oldest.waitSeconds) : '–'
   return (
     <div class="cards">
       <Card name="Ready" value={<Figure of={ready} />} about={delayed > retrying && `and ${brief(delayed - retrying)} delayed`} />
@@ -79,15 +81,7 @@ function Numbers({ of: { ready, delayed, retrying, inFlight, dead, backlogs } }:
       <Card name="In flight" value={<Figure of={inFlight} />} about="not acked yet" />
       <Card
         name="Oldest waiting message"
-        value={
-          oldest?.oldestMessageId ? (
-            <MessageLink id={oldest.oldestMessageId} channel={oldest.queue}>
-              {span(oldest.waitSeconds)}
-            </MessageLink>
-          ) : (
-            '–'
-          )
-        }
+        value={oldest && may('read', oldest.queue) ? <Link href={`/messages/${oldest.oldestMessageId}`}>{wait}</Link> : wait}
         about={oldest && <ChannelLink name={oldest.queue} />}
       />
       <Card

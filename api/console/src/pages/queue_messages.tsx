@@ -133,7 +133,7 @@ function FailedIn({ of }: { of: Schemas['Forwarding'] }) {
   return (
     <>
       <div>
-        <span class="quiet">{waited ? 'expired' : 'failed'} in</span> <ChannelLink name={of.channel} />
+        <span class="quiet">{waited ? 'expired' : 'failed'} in</span> <ChannelLink name={of.channel} /> <Ago at={of.diedAt} />
       </div>
       {!waited && <Why of={of} />}
     </>

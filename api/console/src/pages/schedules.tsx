@@ -86,13 +86,13 @@ function Row({ of }: { of: Schedule }) {
         {paused && <div class="state delayed">Paused: {paused}</div>}
         {skippedSince && skippedFor && (
           <div>
-            Runs skipped since {moment(skippedSince)}: message <MessageLink id={skippedFor} /> was unfinished
+            Runs skipped since {moment(skippedSince)}: message <MessageLink id={skippedFor} channel={channel} /> was unfinished
           </div>
         )}
         {heldMessageId && (
           <div>
             A <Link href={address('/dead-letters', { query: { by: 'circuits' } })}>circuit</Link> holds the unfinished run,
-            message <MessageLink id={heldMessageId} />
+            message <MessageLink id={heldMessageId} channel={channel} />
           </div>
         )}
         {lastRun && <Outcome of={lastRun} />}
@@ -132,7 +132,7 @@ function Outcome({ of: { outcome, messageId, channel, error, forwarded } }: { of
       <div class={`state ${colour}`}>{errorQueue ? 'failed' : text}</div>
       {error && <Why of={{ detail: error }} />}
       <div class="quiet">
-        message <MessageLink id={messageId} /> in {channel}
+        message <MessageLink id={messageId} channel={channel} /> in {channel}
         {errorQueue && (
           <>
             , forwarded to <Destination of={errorQueue} />

@@ -84,7 +84,7 @@ function Retry({ of: retry, point }: { of: Schemas['PointRetry']; point: Point }
       The point is retrying offset {count(retry.offset)}
       {retry.messageId && (
         <>
-          , message <MessageLink id={retry.messageId} />
+          , message <MessageLink id={retry.messageId} channel={point.stream} />
         </>
       )}
       {retry.retryAt && `. The next try is due at ${moment(retry.retryAt)}`}. Attempt {retry.attempts} of {point.maxAttempts}{' '}

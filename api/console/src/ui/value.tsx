@@ -43,16 +43,14 @@ export function ChannelLinks({ names }: { names: string[] }) {
   )
 }
 
-/** Leads to the page of a message, unless the user may not read its channel. Without a channel, any readable one is enough. */
-export function MessageLink({ id, channel, children }: { id: number; channel?: string; children?: ComponentChildren }) {
-  const may = useRights()
-  const style = children ? undefined : 'id'
-  return may('read', channel ?? someChannel) ? (
-    <Link href={`/messages/${id}`} class={style}>
-      {children ?? id}
+/** The ID of a message. It leads to the message's page if the user may read its channel, or any channel if that is not given. */
+export function MessageLink({ id, channel }: { id: number; channel?: string }) {
+  return useRights()('read', channel ?? someChannel) ? (
+    <Link href={`/messages/${id}`} class="id">
+      {id}
     </Link>
   ) : (
-    <span class={style}>{children ?? id}</span>
+    <span class="id">{id}</span>
   )
 }
 
