@@ -46,7 +46,6 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
       <Response of={circuits} paged="circuits">
         {({ circuits }) => (
           <Table
-            stacked
             label="Circuits that are not closed"
             head={[
               ...(selects
@@ -76,16 +75,16 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
                       {may('recover', channel) && box(`Select ${routingKey || 'no key'} of ${channel}`, [circuit])}
                     </td>
                   )}
-                  <td data-label="Routing key">
+                  <td>
                     <KeyName of={routingKey} />
                   </td>
-                  <td data-label="Queue">
+                  <td>
                     <ChannelLink name={channel} />
                   </td>
-                  <td data-label="Circuit">
+                  <td>
                     <State of={state} />
                   </td>
-                  <td data-label="Since">
+                  <td>
                     <Ago at={openedAt} />
                   </td>
                   <td class="whole">
@@ -98,12 +97,12 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
                     )}
                     {circuit.counts && <Kinds of={circuit.counts} />}
                   </td>
-                  <td data-label="Dead letters" class="number">
+                  <td class="number">
                     <Link href={address('/dead-letters', { query: { channel, routingKey, asOf } })}>
                       {deadLetters === undefined ? 'show' : count(deadLetters)}
                     </Link>
                   </td>
-                  <td data-label="Next probe">{probeAt ? <Ago at={probeAt} /> : state === 'open' ? 'never' : 'now'}</td>
+                  <td>{probeAt ? <Ago at={probeAt} /> : state === 'open' ? 'never' : 'now'}</td>
                 </tr>
               )
             })}

@@ -22,7 +22,6 @@ export function Outboxes({ of, troubled = false }: { of: Schemas['Overview']; tr
   return (
     <Section title={troubled ? 'Outboxes that need attention' : 'Outboxes'}>
       <Table
-        stacked
         label={troubled ? 'Outboxes in trouble, by name' : 'Outboxes, by name'}
         head={['Outbox', 'State', 'Last report', '#Longest wait', '#Waiting', '#Forwarded', '#Expired', '#Unroutable']}
       >

@@ -20,7 +20,6 @@ export function Backlogs({ of, listed }: { of: Schemas['Overview']; listed: Prob
   return (
     <Section title={others ? 'Other queues' : 'Queues'} actions={<Link href="/channels?sort=oldest">All channels</Link>}>
       <Table
-        stacked
         most={shown}
         label="Queues, the longest wait first"
         head={[
@@ -43,29 +42,29 @@ export function Backlogs({ of, listed }: { of: Schemas['Overview']; listed: Prob
               <ChannelLink name={b.queue} /> {b.paused && <span class="quiet">paused: {pauseOf(of, b.queue)}</span>}
               {b.throttled && <span class="quiet">limited to {b.deliveryRate}/s</span>}
             </td>
-            <td data-label="Consumers">{consumersOf(b)}</td>
-            <td data-label="Longest wait" class="number">
+            <td>{consumersOf(b)}</td>
+            <td class="number">
               {b.oldestMessageId ? span(b.waitSeconds) : '–'}
             </td>
-            <td data-label="Ready" class="number">
+            <td class="number">
               <Figure of={b.ready} />
             </td>
-            <td data-label="Delayed" class="number">
+            <td class="number">
               <Figure of={b.delayed - (b.retrying ?? 0)} />
             </td>
-            <td data-label="Retrying" class="number">
+            <td class="number">
               <Figure of={b.retrying ?? 0} />
             </td>
-            <td data-label="In flight" class="number">
+            <td class="number">
               <Figure of={b.inFlight} />
             </td>
-            <td data-label="Failed*" class="number">
+            <td class="number">
               <Figure of={b.failed ?? 0} />
             </td>
-            <td data-label="Expired*" class="number">
+            <td class="number">
               <Figure of={b.expired ?? 0} />
             </td>
-            <td data-label="Dead letters" class="number">
+            <td class="number">
               <Figure of={b.dead} />
             </td>
           </tr>
@@ -116,7 +115,6 @@ export function Lags({ of }: { of: Schemas['Overview'] }) {
   return (
     <Section title="Consumer lag">
       <Table
-        stacked
         label="Replication points and mirrors, the oldest unread message first"
         head={['Point or mirror', 'Stream', 'Readers', '#Oldest unread', '#Lag', 'Trend']}
         most={shown}
@@ -144,17 +142,17 @@ export function Lags({ of }: { of: Schemas['Overview'] }) {
                         : paused && `paused: ${pauseOf(of, stream, point)}`}
                 </span>
               </td>
-              <td data-label="Stream">{stream ? <ChannelLink name={stream} /> : 'event log'}</td>
-              <td data-label="Readers">
+              <td>{stream ? <ChannelLink name={stream} /> : 'event log'}</td>
+              <td>
                 {mirror ? (failed ? 'failed' : 'running') : readers > 0 ? `${readers} connected` : 'none'}
               </td>
-              <td data-label="Oldest unread" class="number">
+              <td class="number">
                 {span(lag.lagSeconds)}
               </td>
-              <td data-label="Lag" class="number">
+              <td class="number">
                 {brief(lag.lag)}
               </td>
-              <td data-label="Trend">{trend === 'growing' ? <span class="state dead">growing</span> : trend}</td>
+              <td>{trend === 'growing' ? <span class="state dead">growing</span> : trend}</td>
             </tr>
           )
         })}

@@ -26,7 +26,6 @@ export function Trouble({ of, problems }: Props) {
       actions={problems.length > 10 && <ShowAll label={`Show all ${count(problems.length)}`} all={all} onChange={setAll} />}
     >
       <Table
-        stacked
         label="Channels in trouble: alerts before notices, and the newest first"
         head={['Channel', 'Problem', '#Waiting', '#Dead letters', 'Next step']}
         empty=""
@@ -57,7 +56,7 @@ export function Expected({ of, problems, all, onAll }: Props & { all: boolean; o
   const rows = all ? problems : problems.slice(0, 5)
   return (
     <Section title="Expected" actions={problems.length > 5 && <ShowAll label="Show all" all={all} onChange={onAll} />}>
-      <Table stacked label="Channels in an expected state" head={['Channel', 'State', '#Waiting', '#Dead letters', '']} empty="">
+      <Table label="Channels in an expected state" head={['Channel', 'State', '#Waiting', '#Dead letters', '']} empty="">
         {rows.map((problem) => (
           <tr key={problem.channel} class="expected">
             <Cells of={of} problem={problem} colour="gone" />
@@ -109,10 +108,10 @@ function Cells({
         </div>
         {pause && <div class="quiet">Paused: {pause}</div>}
       </td>
-      <td data-label="Waiting" class="number">
+      <td class="number">
         <Figure of={queue ? queue.ready + queue.delayed : (errorQueue?.messages ?? point?.lag ?? 0)} />
       </td>
-      <td data-label="Dead letters" class="number">
+      <td class="number">
         <Figure of={queue?.dead ?? 0} />
       </td>
     </>

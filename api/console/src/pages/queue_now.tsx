@@ -370,7 +370,6 @@ function Failures({ of: channel }: { of: string }) {
       <Response of={failures} rest="leat failures lists more.">
         {({ failures }) => (
           <Table
-            stacked
             label="Failing keys"
             head={['Routing key', 'Reason', '#Failed attempts', '#Dead letters', 'Last message', 'Last failure']}
             empty="No message has failed."
@@ -383,16 +382,16 @@ function Failures({ of: channel }: { of: string }) {
                 <td class="whole">
                   <Why of={{ reason: f.reason }} />
                 </td>
-                <td data-label="Failed attempts" class="number">
+                <td class="number">
                   {count(f.failures)}
                 </td>
-                <td data-label="Dead letters" class="number">
+                <td class="number">
                   {count(f.dead)}
                 </td>
-                <td data-label="Last message">
+                <td>
                   <MessageLink id={f.lastMessage} channel={channel} />
                 </td>
-                <td data-label="Last failure">
+                <td>
                   <Ago at={f.lastAt} />
                 </td>
               </tr>

@@ -3,7 +3,7 @@ import { useEffect, useLayoutEffect, useReducer, useRef, useState } from 'preact
 import { useSearchParams } from 'wouter-preact'
 import { address, knownLog, type Schemas } from '../api'
 import { useBusy } from '../busy'
-import { count, many, moment } from '../format'
+import { contains, count, many, moment } from '../format'
 import { parse, write } from '../json'
 import { queries } from '../live'
 import { Filter, Filters } from '../ui/filters'
@@ -234,7 +234,7 @@ class Tail {
 
   private matches(message: Message): boolean {
     const { text } = this.filter
-    const has = (value?: string) => value?.toLowerCase().includes(text.toLowerCase())
+    const has = (value = '') => contains(value, text)
     return (
       text === '' ||
       !!(has(message.routingKey) || has(textOf(message)) || has(unescaped(textOf(message))) || has(write(message.headers ?? {})))
@@ -385,7 +385,6 @@ function Lines({ channel, filter, beginAt }: LinesProps) {
       )}
       <Listing of={tail.epoch > 0 && !tail.fault && !tail.over ? { complete: more === 0 } : undefined}>
         <Table
-          stacked
           scroll={{ ref: box, onScroll: () => tail.scrolled(atEnd()) }}
           label={`Messages of ${channel.name}`}
           head={['#Offset', 'Routing key', 'Payload', '#Published']}
@@ -424,10 +423,10 @@ const Row = memo(({ line, open, setOpen }: RowProps) => {
   return (
     <>
       <tr>
-        <td class="number" data-label="Offset">
+        <td class="number">
           {message.offset}
         </td>
-        <td class="double" data-label="Routing key">
+        <td class="double">
           <KeyName of={message.routingKey} />
         </td>
         <td class="rest whole">

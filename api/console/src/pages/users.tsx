@@ -46,7 +46,6 @@ function Users({ editable }: { editable: boolean }) {
       <Response of={users}>
         {({ users }) => (
           <Table
-            stacked
             label="Users"
             head={['Name', 'Role', 'Permissions', 'Since', '']}
             empty="The broker has no users, so everybody who reaches it may do everything. The first user has to be an administrator."
@@ -59,13 +58,13 @@ function Users({ editable }: { editable: boolean }) {
                   </Link>
                   {user.disabled && <span class="quiet"> disabled</span>}
                 </td>
-                <td data-label="Role">{user.role}</td>
-                <td data-label="Permissions" class="double">
+                <td>{user.role}</td>
+                <td class="double">
                   {[...permissionLines(user.permissions), ...user.claims.map((c) => `everybody with ${c}`)].map((line) => (
                     <div key={line}>{line}</div>
                   ))}
                 </td>
-                <td data-label="Since">
+                <td>
                   <Ago at={user.createdAt} />
                 </td>
                 <td class="whole">
@@ -91,18 +90,18 @@ function Users({ editable }: { editable: boolean }) {
 
 function Tokens({ of, editable }: { of: Schemas['Token'][]; editable: boolean }) {
   return (
-    <Table stacked label="Tokens" head={['User', 'Label', 'Created', 'Last used', 'Expires', '']} empty="No user has a token.">
+    <Table label="Tokens" head={['User', 'Label', 'Created', 'Last used', 'Expires', '']} empty="No user has a token.">
       {of.map((token) => (
         <tr key={token.id}>
           <td class="lead">{token.user}</td>
-          <td data-label="Label" class="whole">
+          <td class="whole">
             {token.label || <code>{token.id}</code>}
           </td>
-          <td data-label="Created">
+          <td>
             <Ago at={token.createdAt} />
           </td>
-          <td data-label="Last used">{token.lastUsedAt ? <Ago at={token.lastUsedAt} /> : 'never'}</td>
-          <td data-label="Expires">
+          <td>{token.lastUsedAt ? <Ago at={token.lastUsedAt} /> : 'never'}</td>
+          <td>
             {token.expiresAt && Date.parse(token.expiresAt) <= Date.now() && <span class="state dead">expired</span>}{' '}
             {token.expiresAt ? <Ago at={token.expiresAt} /> : 'never'}
           </td>
