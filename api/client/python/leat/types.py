@@ -676,8 +676,10 @@ class DeadLetterGroups(TypedDict):
     """the largest group first"""
     messages: int
     """number of all dead letters that were counted, also of those in groups beyond the limit"""
+    nextCursor: NotRequired[str]
+    """cursor of the next page; absent on the last. Each page counts again, so a group whose size has changed may be skipped or repeated"""
     omitted: NotRequired[list[Omission]]
-    """what the response leaves out, apart from further pages"""
+    """what the response leaves out, which includes the groups beyond the limit"""
 
 
 class DeadLetterPage(TypedDict):
@@ -3546,6 +3548,8 @@ class StreamStatus(TypedDict):
     first: int
     """first offset that the stream keeps"""
     messages: int
+    pausedPoints: NotRequired[int]
+    """those of points that are paused, or have stopped at a message"""
     points: int
     """number of replication points"""
     trimmedUntil: NotRequired[str]
