@@ -68,6 +68,8 @@ type CloseCircuitsRequest struct {
 	RoutingKeys *[]string `json:"routingKeys,omitempty" minItems:"1" maxItems:"1000" doc:"only the circuits of these keys"`
 	AllPages    bool      `json:"allPages,omitempty" doc:"go on to the last circuit in this request"`
 	DryRun      bool      `json:"dryRun,omitempty" doc:"whether to count the circuits and their messages only, and change nothing"`
+
+	OpenedBefore *time.Time `json:"openedBefore,omitempty" doc:"only circuits that were opened before this time, such as the countedAt of a dry run. Opening one again by hand counts, but a failed probe does not"`
 }
 
 // CloseCircuitsResult is the response to a request to close a page of circuits.
@@ -85,6 +87,7 @@ type CloseCircuitsResult struct {
 	WouldExpire int64 `json:"wouldExpire,omitempty" doc:"circuits that stay as they were, because their key would end on an older message; they need renewTtl, letExpire or recover: false"`
 
 	NextExpiryAt *time.Time `json:"nextExpiryAt,omitempty" doc:"only in a dry run: when the TTL of the next held message ends"`
+	CountedAt    *time.Time `json:"countedAt,omitempty" doc:"only in a dry run: as openedBefore, it keeps the command from closing later circuits"`
 }
 
 // CircuitResult is the response to a request to open or close a circuit.

@@ -70,6 +70,8 @@ type RecoverRequest struct {
 	RenewTTL      bool `json:"renewTtl,omitempty" doc:"with closeCircuits: held messages get the queue's messageTtl, if any, instead of the TTL that they have kept"`
 	LetExpire     bool `json:"letExpire,omitempty" doc:"with closeCircuits: close a circuit even if the newest message of its key expires while an older one is delivered"`
 	DryRun        bool `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing. The counts assume that each message finds a route and room, and may overtake"`
+
+	OpenedBefore *time.Time `json:"openedBefore,omitempty" doc:"with closeCircuits: close only circuits that were opened before this time, such as the countedAt of a dry run"`
 }
 
 // DeadLettersPreview is what only a dry run says about the selected dead letters.
@@ -77,8 +79,9 @@ type DeadLettersPreview struct {
 	Selected     int64      `json:"selected"`
 	Circuits     int64      `json:"circuits" doc:"circuits that block some of them"`
 	Skipped      int64      `json:"skipped" doc:"those that a FIFO key has gone on without, and that the command would take"`
+	Overtaking   int64      `json:"overtaking,omitempty" doc:"in a recovery by ids: circuits whose earlier dead letters the messages would pass, which needs overtake"`
 	NextExpiryAt *time.Time `json:"nextExpiryAt,omitempty" doc:"when the TTL of the next message ends that those circuits hold"`
-	CountedAt    time.Time  `json:"countedAt" doc:"as filter.diedBefore, it keeps the command from selecting later dead letters"`
+	CountedAt    time.Time  `json:"countedAt" doc:"as filter.diedBefore and openedBefore, it keeps the command from taking later dead letters and circuits"`
 }
 
 // RecoverResult is the response to a recovery.
@@ -139,6 +142,7 @@ type PurgeDeadLettersResult struct {
 	Remaining int64           `json:"remaining" doc:"with filter or all: selected dead letters that stay"`
 	Failed    []FailedMessage `json:"failed" nullable:"false" doc:"with ids: messages that stay as they were, and why"`
 	Position  domain.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
+	Event     domain.Position `json:"event,omitempty" doc:"position of the last message.purged event of the command; absent if it has removed nothing"`
 
 	Preview *DeadLettersPreview `json:"preview,omitempty" doc:"only in a dry run"`
 }

@@ -111,7 +111,8 @@ type WaitingMessage struct {
 
 // PurgeRequest is the optional body of a purge.
 type PurgeRequest struct {
-	DryRun bool `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing"`
+	ToID   domain.MessageID `json:"toId,omitempty" minimum:"0" doc:"only messages up to this id, such as the toId of a dry run; default: all"`
+	DryRun bool             `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing"`
 }
 
 // PurgeResult is the response to a purge.
@@ -120,12 +121,16 @@ type PurgeResult struct {
 	Held     int64  `json:"held,omitempty" doc:"only in a dry run: those of them that circuits hold"`
 	InFlight int64  `json:"inFlight,omitempty" doc:"number of messages that were left, because consumers have them"`
 	Warning  string `json:"warning,omitempty" doc:"present if messages were left in flight"`
+
+	ToID  domain.MessageID `json:"toId,omitempty" doc:"only in a dry run: as toId, it keeps the command from taking later messages"`
+	Event domain.Position  `json:"event,omitempty" doc:"position of the last message.purged event of the command; absent if it has removed nothing"`
 }
 
 // CancelRequest names the routing key whose waiting messages are cancelled.
 type CancelRequest struct {
-	RoutingKey string `json:"routingKey" doc:"must not be empty"`
-	DryRun     bool   `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing"`
+	RoutingKey string           `json:"routingKey" doc:"must not be empty"`
+	ToID       domain.MessageID `json:"toId,omitempty" minimum:"0" doc:"only messages up to this id, such as the toId of a dry run; default: all"`
+	DryRun     bool             `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing"`
 }
 
 // CancelResult is the response to a CancelRequest.
@@ -134,6 +139,9 @@ type CancelResult struct {
 	Held      int64  `json:"held,omitempty" doc:"only in a dry run: those of them that circuits hold"`
 	InFlight  int64  `json:"inFlight,omitempty" doc:"number of the key's messages that were left, because consumers have them; not counted by a transaction that also publishes to the queue"`
 	Warning   string `json:"warning,omitempty" doc:"present if inFlight is"`
+
+	ToID  domain.MessageID `json:"toId,omitempty" doc:"only in a dry run: as toId, it keeps the command from taking later messages"`
+	Event domain.Position  `json:"event,omitempty" doc:"position of the last message.purged event of the command; absent if it has removed nothing"`
 }
 
 // RelieveRequest names a consumer whose messages are to go to other consumers.

@@ -71,6 +71,7 @@ type Republish struct {
 	Gone       int64           `json:"gone" doc:"messages that were left out, because their payload has left the log"`
 	Done       float64         `json:"done" doc:"share of the range that is done, from 0 to 1"`
 	Finished   bool            `json:"finished" doc:"false: the republish still runs, or can be resumed"`
+	Stalled    bool            `json:"stalled,omitempty" doc:"it has made no progress for 5 seconds: it has stopped, or waits for room or for a lock"`
 	StartedAt  time.Time       `json:"startedAt"`
 	ChangedAt  time.Time       `json:"changedAt" doc:"when the republish last made progress"`
 

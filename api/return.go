@@ -15,7 +15,8 @@ type ReturnRequest struct {
 
 	To *string `json:"to,omitempty" doc:"another queue that gets the messages, also those that no queue has forwarded; default: each goes to the queue in which it failed"`
 
-	DryRun bool `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing. The counts assume that each message finds room"`
+	ToID   domain.MessageID `json:"toId,omitempty" minimum:"0" doc:"only messages up to this id, such as the toId of a dry run; default: all"`
+	DryRun bool             `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing. The counts assume that each message finds room"`
 }
 
 // ReturnFilter selects the messages that match all of its fields.
@@ -40,6 +41,8 @@ type ReturnResult struct {
 	Skipped     []SkippedReturns  `json:"skipped" nullable:"false" doc:"remaining by reason and queue"`
 	Failed      []FailedReturn    `json:"failed" nullable:"false" doc:"with ids: each of the remaining messages"`
 	Position    domain.Position   `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
+
+	ToID domain.MessageID `json:"toId,omitempty" doc:"only in a dry run: as toId, it keeps the command from taking later messages"`
 }
 
 // ReturnedToQueue counts the messages that have returned to one queue.

@@ -148,7 +148,8 @@ type PointStart struct {
 	From  string          `json:"from" doc:"new start offset: earliest, latest, an offset, or a time (RFC 3339) that is not in the future"`
 	Epoch domain.Position `json:"epoch,omitempty" doc:"epoch of the offset; the request is refused if the stream has another epoch now"`
 
-	KeepAhead bool `json:"keepAhead,omitempty" doc:"only with earliest: move the partitions that retention has overtaken, and leave the others where they are"`
+	KeepAhead   bool `json:"keepAhead,omitempty" doc:"only with earliest: move the partitions that retention has overtaken, and leave the others where they are"`
+	ForwardOnly bool `json:"forwardOnly,omitempty" doc:"leave the point as it is if it has passed from; if only some of its partitions have, that fails with point_moved"`
 }
 
 // PointPatch changes a point.

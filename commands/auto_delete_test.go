@@ -127,7 +127,7 @@ func TestLostSessionIsUncertain(t *testing.T) {
 	for name, command := range map[string]func() error{
 		"ack":     func() error { _, err := b.Ack(ctx, held); return err },
 		"release": func() error { _, err := b.Release(ctx, held); return err },
-		"purge":   func() error { _, err := b.Purge(ctx, "", "q"); return err },
+		"purge":   func() error { _, err := b.Purge(ctx, commands.PurgeRequest{Queue: "q"}); return err },
 		"declare": func() error { _, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "new"}); return err },
 		"delete":  func() error { return b.DeleteChannel(ctx, "", "q", true) },
 	} {

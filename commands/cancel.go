@@ -17,7 +17,8 @@ import (
 type CancelRequest struct {
 	Queue      string
 	Actor      string
-	RoutingKey string // must not be empty
+	RoutingKey string           // must not be empty
+	ToID       domain.MessageID // later messages stay; 0 is no bound
 }
 
 // Removal is the result of a cancellation by key, or of a purge.
@@ -25,6 +26,9 @@ type Removal struct {
 	Removed  int64
 	InFlight int64 // selected messages that stay, because consumers have them
 	Held     int64 // only from PreviewRemoval: those of Removed that circuits hold
+
+	ToID  domain.MessageID // only from PreviewRemoval: it has counted no later message
+	Event domain.Position  // the last message.purged event; 0 if nothing was removed
 }
 
 // Cancel removes the ready and delayed messages of a routing key, and those that its circuit holds. It leaves
@@ -46,6 +50,7 @@ func (b Broker) checkCancel(ctx context.Context, req CancelRequest) (domain.Chan
 	var f check.Faults
 	f.Label("actor", req.Actor)
 	f.Key(-1, "routingKey", req.RoutingKey)
+	checkToID(&f, "toId", req.ToID)
 	if req.RoutingKey == "" {
 		f.Invalid(-1, "routingKey", "must be given, and not be empty")
 	}
@@ -149,8 +154,9 @@ func hasDuplicateWithKey(requests []PublishRequest, results []PublishResult, key
 }
 
 const cancelSQL = `-- commands.cancel
-select leat_core.cancel_key(c.id, $2, nullif($3, '')), case when $4 then leat_core.count_in_flight(c.id, $2) else 0 end
-from leat_core.live_channel($1, kind => 'queue') c`
+select removed, case when $4 then leat_core.count_in_flight(c.id, $2) else 0 end, leat_core.last_purge(c.id, removed)
+from leat_core.live_channel($1, kind => 'queue') c
+cross join lateral leat_core.cancel_key(c.id, $2, nullif($3, ''), nullif($5::bigint, 0)) removed`
 
 // cancelAll runs a transaction's cancellations. It locks the routing keys in a fixed order, to avoid deadlocks. A replacement
 // does not count the messages in flight, because its cost would then grow with them.
@@ -173,8 +179,8 @@ func cancelAll(ctx context.Context, tx pgx.Tx, t Transaction, skip []bool) ([]Re
 		}
 		req := requests[i]
 		replaces := slices.ContainsFunc(t.Publish, func(p PublishRequest) bool { return p.Channel == req.Queue })
-		args := []any{req.Queue, req.RoutingKey, req.Actor, !replaces}
-		if err := stmt.QueryRow(ctx, tx, cancelSQL, args, &results[i].Removed, &results[i].InFlight); err != nil {
+		args := []any{req.Queue, req.RoutingKey, req.Actor, !replaces, req.ToID}
+		if err := stmt.QueryRow(ctx, tx, cancelSQL, args, &results[i].Removed, &results[i].InFlight, &results[i].Event); err != nil {
 			return nil, stmt.NotExecuted(err)
 		}
 	}

@@ -35,12 +35,12 @@ func TestG5RemovalsTakeHeldMessages(t *testing.T) {
 		"replace": {func(b broker, _ []domain.MessageID) {
 			result, err := b.Transact(ctx, replacement("f", commands.Message{RoutingKey: "k", Payload: []byte("new")}))
 			require.NoError(b.t, err)
-			require.Equal(b.t, []commands.Removal{{Removed: 3}}, result.Cancel)
+			require.Equal(b.t, []commands.Removal{{Removed: 3, Event: b.lastPurge()}}, result.Cancel)
 		}, []string{"create", "new"}},
 		"purge": {func(b broker, _ []domain.MessageID) {
-			result, err := b.Purge(ctx, "ann", "f")
+			result, err := b.Purge(ctx, commands.PurgeRequest{Queue: "f", Actor: "ann"})
 			require.NoError(b.t, err)
-			require.Equal(b.t, commands.Removal{Removed: 3}, result)
+			require.Equal(b.t, commands.Removal{Removed: 3, Event: b.lastPurge()}, result)
 		}, []string{"create"}},
 		"by ID": {func(b broker, held []domain.MessageID) {
 			require.NoError(b.t, b.CancelMessage(ctx, "ann", "f", held[1]))
@@ -76,7 +76,7 @@ func TestRemovalsLeaveAbandonedMessages(t *testing.T) {
 	b.execute(`select leat.open_circuit('f', 'k')`)
 	require.Zero(t, b.cancelKey("f", "k"))
 	require.ErrorIs(t, b.CancelMessage(ctx, "ann", "f", held[0]), &domain.Error{Code: domain.MessageNotWaiting})
-	result, err := b.Purge(ctx, "ann", "f")
+	result, err := b.Purge(ctx, commands.PurgeRequest{Queue: "f", Actor: "ann"})
 	require.NoError(t, err)
 	require.Zero(t, result)
 	require.Equal(t, "dead:5", b.states("f"))
@@ -111,10 +111,20 @@ func TestRemovalsCountWhatIsInFlight(t *testing.T) {
 		for key, want := range map[string]commands.Removal{"k": {Removed: 1, InFlight: 3}, "other": {InFlight: 1}, "unknown": {}} {
 			result, err := b.Cancel(ctx, commands.CancelRequest{Queue: mode, RoutingKey: key})
 			require.NoError(t, err)
+			if want.Removed > 0 {
+				want.Event = b.lastPurge()
+			}
 			require.Equal(t, want, result, "%s: %s", mode, key)
 		}
-		result, err := b.Purge(ctx, "ann", mode)
+		result, err := b.Purge(ctx, commands.PurgeRequest{Queue: mode, Actor: "ann"})
 		require.NoError(t, err)
-		require.Equal(t, commands.Removal{Removed: 2, InFlight: 4}, result, mode)
+		require.Equal(t, commands.Removal{Removed: 2, InFlight: 4, Event: b.lastPurge()}, result, mode)
 	}
+}
+
+// lastPurge returns the position of the last message.purged event.
+func (b broker) lastPurge() (event domain.Position) {
+	b.t.Helper()
+	require.NoError(b.t, b.pool.QueryRow(b.t.Context(), `select max(position) from leat.events where kind = 'message.purged'`).Scan(&event))
+	return event
 }

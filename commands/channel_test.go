@@ -82,7 +82,7 @@ func TestExchanges(t *testing.T) {
 	_, err = b.Poll(ctx, commands.PollRequest{Queue: "e", Max: 1})
 	require.Equal(t, domain.ChannelNotFound, refusal(t, err).Code)
 	require.Contains(t, refusal(t, err).Message, "exchange")
-	_, err = b.Purge(ctx, "", "e")
+	_, err = b.Purge(ctx, commands.PurgeRequest{Queue: "e"})
 	require.Contains(t, refusal(t, err).Message, "exchange")
 	_, err = b.Ack(ctx, commands.SettleRequest{Queue: "e", Receipts: []string{"1:1"}})
 	require.Contains(t, refusal(t, err).Message, "exchange")

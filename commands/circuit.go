@@ -25,6 +25,8 @@ type CircuitRequest struct {
 	ReplaySkipped bool // also recovers the dead letters that the key had skipped
 	RenewTTL      bool // gives held messages the queue's TTL, if any, instead of the one that they have kept
 	LetExpire     bool // closes even if the key's newest message expires, while an older one is delivered
+
+	openedBefore *time.Time // as in CloseCircuitsRequest
 }
 
 // CircuitResult says what a command did with a circuit.
@@ -88,11 +90,12 @@ const wouldExpireText = "The circuit stays open: its newest message is past its 
 
 const setCircuitSQL = `-- commands.setCircuit
 select c.changed, c.messages, c.remaining, c.expired, c.skipped, c.warning, c.would_expire
-from leat_core.set_circuit($1, $2, $3, $4, nullif($5, ''), $6, $7, $8) c`
+from leat_core.set_circuit($1, $2, $3, $4, nullif($5, ''), $6, $7, $8, $9) c`
 
 func (b Broker) changeCircuit(ctx context.Context, queue domain.ChannelID, req CircuitRequest, state string, recoverDead bool) (result CircuitResult, err error) {
 	var wouldExpire bool
-	err = stmt.QueryRow(ctx, b.env.Pool, setCircuitSQL, []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor, !req.ReplaySkipped, req.RenewTTL, req.LetExpire},
+	args := []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor, !req.ReplaySkipped, req.RenewTTL, req.LetExpire, req.openedBefore}
+	err = stmt.QueryRow(ctx, b.env.Pool, setCircuitSQL, args,
 		&result.Changed, &result.Messages, &result.Remaining, &result.Expired, &result.Skipped, &result.Warning, &wouldExpire)
 	if err == nil && wouldExpire {
 		return CircuitResult{}, domain.NewError(domain.WouldExpire, "%s To deliver none, set recover to false.", wouldExpireText)
@@ -136,6 +139,8 @@ type CloseCircuitsRequest struct {
 	RoutingKeys []string // only these circuits, up to 1000; nil: any
 	AllPages    bool     // all circuits from Cursor on
 	DryRun      bool     // count what closing the same circuits would do, and change nothing
+	// OpenedBefore leaves alone the circuits that a failure or a user has opened at this time or later. Default: no bound.
+	OpenedBefore *time.Time
 	// Progress gets the result so far after each circuit. Default: none.
 	Progress func(CloseCircuitsResult)
 }
@@ -154,6 +159,7 @@ type CloseCircuitsResult struct {
 	WouldExpire int64 // circuits that stay as they were, because their key would end on an older message
 
 	NextExpiryAt *time.Time // only in a dry run: when the TTL of the next held message ends
+	CountedAt    *time.Time // only in a dry run: it has counted no circuit that was opened later
 }
 
 const (
@@ -181,6 +187,11 @@ func (b Broker) CloseCircuits(ctx context.Context, req CloseCircuitsRequest) (re
 	ch, err := b.findFIFOQueue(ctx, req.Queue)
 	if err != nil {
 		return result, err
+	}
+	if req.DryRun {
+		if result.CountedAt, err = b.timeUpTo(ctx, req.OpenedBefore); err != nil {
+			return result, err
+		}
 	}
 	keys, err := b.keysToClose(ctx, ch.ID, &req, circuit.RoutingKey)
 	if err != nil {
@@ -252,11 +263,12 @@ func (b Broker) keysToClose(ctx context.Context, queue domain.ChannelID, req *Cl
 }
 
 const countBehindSQL = `-- commands.countBehind
-select d.* from leat_core.count_dead($1, null, keys => coalesce($2::text[], '{}'), except_skipped => $3) d where d.open`
+select d.* from leat_core.count_dead($1, null, keys => coalesce($2::text[], '{}'), except_skipped => $3, opened_before => $4) d
+where d.open and not d.too_new`
 
 // previewClose adds to result what closing the circuits of some keys would do.
 func (b Broker) previewClose(ctx context.Context, queue domain.ChannelID, req *CloseCircuitsRequest, keys []string, result *CloseCircuitsResult) error {
-	counts, err := b.readDeadCounts(ctx, countBehindSQL, queue, keys, !req.ReplaySkipped)
+	counts, err := b.readDeadCounts(ctx, countBehindSQL, queue, keys, !req.ReplaySkipped, result.CountedAt)
 	for i, c := range counts {
 		refused := c.EndsOnOlder && req.Recover && !req.RenewTTL && !req.LetExpire
 		switch {
@@ -307,6 +319,9 @@ func (r CloseCircuitsRequest) firstCircuit() (CircuitRequest, error) {
 	for i, key := range r.RoutingKeys {
 		f.Key(i, "routingKeys", key)
 	}
-	first := CircuitRequest{Queue: r.Queue, RoutingKey: string(key), Actor: r.Actor, ReplaySkipped: r.ReplaySkipped, RenewTTL: r.RenewTTL, LetExpire: r.LetExpire}
+	first := CircuitRequest{
+		Queue: r.Queue, RoutingKey: string(key), Actor: r.Actor, ReplaySkipped: r.ReplaySkipped, RenewTTL: r.RenewTTL, LetExpire: r.LetExpire,
+		openedBefore: r.OpenedBefore,
+	}
 	return first, cmp.Or(f.Err(), first.check(r.Recover))
 }

@@ -8,8 +8,9 @@
 --
 -- A close that would end the key on an older message needs renew_ttl or let_expire. Otherwise the circuit stays as it is, and
 -- would_expire is true. Callers that close a single circuit pass that to leat_core.refuse_expiry.
+-- A circuit that was opened since opened_before stays as it is too.
 create function leat_core.set_circuit(queue text, routing_key text, state text, recover boolean, actor text,
-    except_skipped boolean default true, renew_ttl boolean default false, let_expire boolean default false,
+    except_skipped boolean default true, renew_ttl boolean default false, let_expire boolean default false, opened_before timestamptz default null,
     out changed boolean, out messages bigint, out remaining bigint, out expired bigint, out skipped bigint, out warning text, out would_expire boolean)
 language plpgsql
 set search_path = ''
@@ -39,7 +40,10 @@ begin
     skipped := 0;
     warning := '';
     would_expire := state = 'closed' and (renew_ttl or let_expire) is not true and leat_core.ends_on_older(circuit, kinds, now_);
-    if state = 'closed' then
+    if leat_core.opened_since(circuit, opened_before) then
+        changed := false;
+        would_expire := false;
+    elsif state = 'closed' then
         if would_expire then
             changed := false;
         elsif circuit.state is not null then
@@ -58,6 +62,14 @@ begin
     end if;
     perform leat_core.free_lanes(now_, array[channel.id], array[set_circuit.routing_key]);
 end
+$$;
+
+-- Returns whether a circuit was opened at a time or later, which may be null. It counts if somebody has opened by hand what
+-- a failure had opened before, but a failed probe does not.
+create function leat_core.opened_since(circuit leat.circuits, since timestamptz) returns boolean
+language sql immutable as $$
+    select (circuit.state <> 'closed'
+        and case when circuit.state = 'open' and circuit.message_id is null then circuit.changed_at else circuit.opened_at end >= since) is true
 $$;
 
 -- Raises the error for a close that leat_core.set_circuit has refused.

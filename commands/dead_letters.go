@@ -49,6 +49,7 @@ type DeadLettersResult struct {
 	Remaining   int64           // dead letters left that match Filter or All, including the skipped ones
 	Failed      []FailedMessage // failures among the messages selected by IDs
 	Position    domain.Position // upper bound on the positions of the command's events
+	Event       domain.Position // of a purge: its last message.purged event; 0 if it has removed nothing
 	Warning     string          // set if a message recovered by ID overtakes earlier dead letters that its circuit may still deliver
 
 	Closed    int64 // circuits that a recovery has closed
@@ -82,11 +83,13 @@ func (b Broker) PurgeDeadLetters(ctx context.Context, req DeadLetters) (DeadLett
 }
 
 const settleDeadSQL = `-- commands.settleDead
-select d.done, d.circuit_open, d.queue_full, d.kept, d.busy, d.remaining, coalesce(d.next, 0), pg_sequence_last_value('leat.position_seq')
+select d.done, d.circuit_open, d.queue_full, d.kept, d.busy, d.remaining, coalesce(d.next, 0), pg_sequence_last_value('leat.position_seq'),
+    case when $11::text = 'message.purged' then leat_core.last_purge($1, d.done) else 0 end
 from leat_core.settle_dead($1, $11::text::leat.event_kind, ` + deadLetterFilterSQL + `, $10, $12, nullif($13, ''), $14, nullif($15, ''), $16) d`
 
 const settleDeadIDsSQL = `-- commands.settleDeadIDs
-select d.statuses, leat_core.check_overtaking(d.overtaken, $7), pg_sequence_last_value('leat.position_seq')
+select d.statuses, leat_core.check_overtaking(d.overtaken, $7), pg_sequence_last_value('leat.position_seq'),
+    case when $3::text = 'message.purged' then leat_core.last_purge($1, cardinality(array_positions(d.statuses, 0::smallint))) else 0 end
 from leat_core.settle_dead_ids($1, $3::text::leat.event_kind, $2, $4, nullif($5, ''), nullif($6, '')) d`
 
 // deadLetterCommand says what to do with the selected dead letters.
@@ -98,6 +101,7 @@ type deadLetterCommand struct {
 	closeCircuits bool                      // as in RecoverRequest
 	renewTTL      bool                      // as in RecoverRequest
 	letExpire     bool                      // as in RecoverRequest
+	openedBefore  *time.Time                // as in RecoverRequest
 	pageSize      int                       // messages in one transaction
 	afterCommit   func(...domain.ChannelID) // called with the queue after each commit that changed something; may be nil
 }
@@ -187,6 +191,12 @@ func (b Broker) checkRunning(ctx context.Context) error {
 const databaseTimeSQL = `-- commands.databaseTime
 select clock_timestamp()`
 
+// timeUpTo returns the time of the database, or bound if that is given and earlier.
+func (b Broker) timeUpTo(ctx context.Context, bound *time.Time) (now *time.Time, err error) {
+	err = stmt.QueryRow(ctx, b.env.Pool, databaseTimeSQL, nil, &now)
+	return earlier(now, bound), err
+}
+
 // processPages runs the command on the selected dead letters that died before start, page by page. It starts again
 // while other transactions hold some of them.
 func (w *deadLetterJob) processPages(ctx context.Context, f *DeadLettersFilter, start time.Time) error {
@@ -216,10 +226,13 @@ func (w *deadLetterJob) runPass(ctx context.Context, filter []any) (busy int64, 
 			return 0, err
 		}
 		var done, open, full, kept, others, remaining, next int64
+		var event domain.Position
 		args := slices.Concat([]any{w.ch.ID}, filter, []any{after, string(w.eventKind), w.ttl, w.actor, w.pageSize, w.redriveTarget, w.passesCircuits()})
-		if err := stmt.QueryRow(ctx, w.broker.env.Pool, settleDeadSQL, args, &done, &open, &full, &kept, &others, &remaining, &next, &w.result.Position); err != nil {
+		err := stmt.QueryRow(ctx, w.broker.env.Pool, settleDeadSQL, args, &done, &open, &full, &kept, &others, &remaining, &next, &w.result.Position, &event)
+		if err != nil {
 			return 0, err
 		}
+		w.result.Event = cmp.Or(event, w.result.Event)
 		w.result.Done += done
 		w.result.CircuitOpen += open
 		w.result.QueueFull += full
@@ -291,10 +304,12 @@ func (w *deadLetterJob) processIDs(ctx context.Context, named []domain.MessageID
 func (w *deadLetterJob) processIDsOnce(ctx context.Context, ids []int64) (busy []int64, err error) {
 	var statuses []int16
 	var warning string
+	var event domain.Position
 	args := []any{w.ch.ID, ids, string(w.eventKind), w.ttl, w.actor, w.redriveTarget, w.overtake}
-	if err := stmt.QueryRow(ctx, w.broker.env.Pool, settleDeadIDsSQL, args, &statuses, &warning, &w.result.Position); err != nil {
+	if err := stmt.QueryRow(ctx, w.broker.env.Pool, settleDeadIDsSQL, args, &statuses, &warning, &w.result.Position, &event); err != nil {
 		return nil, err
 	}
+	w.result.Event = cmp.Or(event, w.result.Event)
 	w.result.Warning = cmp.Or(w.result.Warning, warning)
 	before := w.result.Done
 	for i, s := range statuses {
@@ -395,9 +410,7 @@ func (f *DeadLettersFilter) check(all *check.Faults, removes bool) {
 	if f.FromID < 0 {
 		all.Invalid(-1, "filter.fromId", "must be greater than 0")
 	}
-	if f.ToID < 0 {
-		all.Invalid(-1, "filter.toId", "must be greater than 0")
-	}
+	checkToID(all, "filter.toId", f.ToID)
 }
 
 // checkCause checks the fields by which a filter selects the cause of a death.

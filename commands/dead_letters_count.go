@@ -18,6 +18,7 @@ type DeadLettersPreview struct {
 	Selected     int64
 	Circuits     int64      // circuits that block some of them
 	Skipped      int64      // those that a FIFO key has gone on without, and that would be recovered
+	Overtaking   int64      // circuits whose earlier dead letters a recovery by IDs would pass
 	NextExpiryAt *time.Time // when the TTL of the next message ends that those circuits hold
 	CountedAt    time.Time  // as DiedBefore, it keeps a command from selecting later dead letters
 }
@@ -32,16 +33,34 @@ type deadCount struct {
 	IDs          []domain.MessageID
 	NextExpiryAt *time.Time
 	EndsOnOlder  bool // closing the key's circuit needs RenewTTL or LetExpire
+	TooNew       bool // the circuit was opened since the request's OpenedBefore
+
+	LastNamed, FirstOther int64 // places in the order of the key; 0: none
 }
 
 // isBlocked reports whether closing their circuit recovers these dead letters by default.
 func (c deadCount) isBlocked() bool { return c.Open && (c.Kind == "failed" || c.Kind == "held") }
 
-// keysBlocking returns the keys whose circuits block a selected dead letter.
+// keysBlocking returns the keys whose circuits block a selected dead letter, and may be closed.
 func keysBlocking(counts []deadCount) map[string]bool {
 	keys := map[string]bool{}
 	for _, c := range counts {
-		if c.isBlocked() && c.Chosen > 0 {
+		if c.isBlocked() && c.Chosen > 0 && !c.TooNew {
+			keys[c.RoutingKey] = true
+		}
+	}
+	return keys
+}
+
+// keysOvertaken returns the keys on which a dead letter that is selected by its ID comes after a blocked one that is not.
+func keysOvertaken(counts []deadCount) map[string]bool {
+	last := map[string]int64{}
+	for _, c := range counts {
+		last[c.RoutingKey] = max(last[c.RoutingKey], c.LastNamed)
+	}
+	keys := map[string]bool{}
+	for _, c := range counts {
+		if c.isBlocked() && c.FirstOther != 0 && c.FirstOther < last[c.RoutingKey] {
 			keys[c.RoutingKey] = true
 		}
 	}
@@ -65,11 +84,11 @@ func (b Broker) readDeadCounts(ctx context.Context, sql string, args ...any) (co
 }
 
 const countDeadSQL = `-- commands.countDead
-select d.* from leat_core.count_dead($1, ` + deadLetterFilterSQL + `, $10, target => nullif($11, '')) d`
+select d.* from leat_core.count_dead($1, ` + deadLetterFilterSQL + `, $10, target => nullif($11, ''), opened_before => $12) d`
 
 // count counts the selected dead letters that have died before start.
 func (w *deadLetterJob) count(ctx context.Context, req DeadLetters, start time.Time) ([]deadCount, error) {
-	return w.broker.readDeadCounts(ctx, countDeadSQL, slices.Concat([]any{w.ch.ID}, req.Filter.args(start), []any{req.IDs, w.redriveTarget})...)
+	return w.broker.readDeadCounts(ctx, countDeadSQL, slices.Concat([]any{w.ch.ID}, req.Filter.args(start), []any{req.IDs, w.redriveTarget, w.openedBefore})...)
 }
 
 // preview sets the result that the command would have if every message found a route and room.
@@ -90,6 +109,8 @@ func (w *deadLetterJob) preview(ctx context.Context, req DeadLetters, start time
 		}
 		r.WouldExpire = int64(len(refused))
 		r.Closed = p.Circuits - r.WouldExpire
+	} else if w.eventKind == eventstore.MessageRecovered {
+		p.Overtaking = int64(len(keysOvertaken(counts)))
 	}
 	for _, c := range counts {
 		p.Selected += c.Chosen
@@ -109,7 +130,7 @@ func (w *deadLetterJob) preview(ctx context.Context, req DeadLetters, start time
 				r.Done += c.Size
 				r.ByClosing += c.Size
 			}
-		case refused[c.RoutingKey] && c.isBlocked() && req.IDs != nil && !w.passesCircuits(): // these would fail
+		case (c.TooNew || refused[c.RoutingKey] && c.isBlocked()) && req.IDs != nil && !w.passesCircuits(): // these would fail
 		case c.Open && !cmp.Or(closes, req.IDs != nil, w.eventKind == eventstore.MessagePurged, w.passesCircuits()):
 			r.CircuitOpen += c.Chosen
 			r.Remaining += c.Chosen

@@ -98,7 +98,7 @@ func useEverything(t *testing.T, b broker, mode string) {
 	_, err = b.AlterChannel(ctx, "me", "q", commands.PolicyPatch{MaxDeliveries: new(7)})
 	require.NoError(t, err)
 	askEverything(t, b.pool, ids[0])
-	n, err := b.Purge(ctx, "me", "q")
+	n, err := b.Purge(ctx, commands.PurgeRequest{Queue: "q", Actor: "me"})
 	require.NoError(t, err)
 	require.EqualValues(t, 2, n.Removed)
 	require.NoError(t, b.DeleteChannel(ctx, "me", "q", true))

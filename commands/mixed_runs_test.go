@@ -98,7 +98,7 @@ func TestPurgeMeetsASplitOfMixedRuns(t *testing.T) {
 	require.NoError(t, err)
 	purged := make(chan error, 1)
 	go func() {
-		_, err := b.Purge(ctx, "test", "q")
+		_, err := b.Purge(ctx, commands.PurgeRequest{Queue: "q", Actor: "test"})
 		purged <- err
 	}()
 	require.Eventually(t, func() bool {

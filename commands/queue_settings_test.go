@@ -45,7 +45,7 @@ func TestMessageTTL(t *testing.T) {
 		b.publish("x", commands.Message{}, commands.Message{TTL: time.Hour})
 		require.Equal(t, []string{"10", "1", "10", "15", "10", "10", "1"}, hours(queue))
 		for _, both := range []string{"q", "f"} {
-			_, err := b.Purge(ctx, "test", both)
+			_, err := b.Purge(ctx, commands.PurgeRequest{Queue: both, Actor: "test"})
 			require.NoError(t, err)
 		}
 	}

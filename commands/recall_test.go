@@ -129,7 +129,7 @@ func TestRecallDefaults(t *testing.T) {
 	exec(t, b.pool, `select setval('leat.position_seq', last_value + 20000) from leat.position_seq`) // so that the ack is a late event
 	b.ackBills("v42")
 	purge := func() {
-		_, err := b.Purge(ctx, "test", "bills")
+		_, err := b.Purge(ctx, commands.PurgeRequest{Queue: "bills", Actor: "test"})
 		require.NoError(t, err)
 	}
 	purge()

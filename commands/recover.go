@@ -20,6 +20,8 @@ type RecoverRequest struct {
 	CloseCircuits bool // close the circuits that block selected dead letters, which recovers all failed and held ones of their keys
 	RenewTTL      bool // as in CircuitRequest; needs CloseCircuits
 	LetExpire     bool // as in CircuitRequest; needs CloseCircuits
+
+	OpenedBefore *time.Time // as in CloseCircuitsRequest; needs CloseCircuits
 }
 
 // redrivePageSize is how many dead letters go to another channel in one transaction. There,
@@ -64,6 +66,9 @@ func (b Broker) Recover(ctx context.Context, req RecoverRequest) (DeadLettersRes
 	if req.LetExpire && !req.CloseCircuits {
 		f.Invalid(-1, "letExpire", "needs closeCircuits")
 	}
+	if req.OpenedBefore != nil && !req.CloseCircuits {
+		f.Invalid(-1, "openedBefore", "needs closeCircuits")
+	}
 	if req.TTL > 0 && req.CloseCircuits && req.To == "" {
 		f.Invalid(-1, "ttl", "does not apply to the messages that closing a circuit recovers: use renewTtl")
 	}
@@ -75,7 +80,7 @@ func (b Broker) Recover(ctx context.Context, req RecoverRequest) (DeadLettersRes
 		// The transaction itself wakes the pollers of the target queues (leat_core.wake).
 		cmd = deadLetterCommand{eventKind: eventstore.MessageRedriven, pageSize: min(b.deadLetterPageSize, redrivePageSize), redriveTarget: req.To}
 	}
-	cmd.closeCircuits, cmd.renewTTL, cmd.letExpire = req.CloseCircuits, req.RenewTTL, req.LetExpire
+	cmd.closeCircuits, cmd.renewTTL, cmd.letExpire, cmd.openedBefore = req.CloseCircuits, req.RenewTTL, req.LetExpire, req.OpenedBefore
 	if req.TTL > 0 {
 		cmd.ttl = stmt.Interval(req.TTL)
 	}

@@ -58,7 +58,7 @@ func (w *deadLetterJob) recoverIDsAndClose(ctx context.Context, ids []domain.Mes
 	blocked := map[domain.MessageID]string{}
 	for _, c := range counts {
 		for _, id := range c.IDs {
-			if c.isBlocked() {
+			if c.isBlocked() || c.TooNew {
 				blocked[id] = c.RoutingKey
 			}
 		}
@@ -69,15 +69,19 @@ func (w *deadLetterJob) recoverIDsAndClose(ctx context.Context, ids []domain.Mes
 			return err
 		}
 	}
-	left, err := w.closeKeys(ctx, keysBlocking(counts))
+	keys := keysBlocking(counts)
+	left, err := w.closeKeys(ctx, keys)
 	if err != nil {
 		return err
 	}
 	for _, id := range slices.Sorted(maps.Keys(blocked)) {
-		if why, stays := left[blocked[id]]; why == domain.WouldExpire {
+		switch why, stays := left[blocked[id]]; {
+		case !keys[blocked[id]]:
+			w.recordFailure(int64(id), domain.Busy, "The circuit of its key was opened after the preview, and stays open.")
+		case why == domain.WouldExpire:
 			w.recordFailure(int64(id), why, wouldExpireText)
-		} else if stays {
-			w.recordFailure(int64(id), domain.Busy, "Another transaction holds the message's key, or has just closed its circuit.")
+		case stays:
+			w.recordFailure(int64(id), domain.Busy, "Another transaction holds the message's key, or has just changed its circuit.")
 		}
 	}
 	return nil
@@ -90,7 +94,7 @@ func (w *deadLetterJob) closeKeys(ctx context.Context, keys map[string]bool) (le
 		if err := w.broker.checkRunning(ctx); err != nil {
 			return nil, err
 		}
-		req := CircuitRequest{Queue: w.ch.Name, RoutingKey: key, Actor: w.actor, RenewTTL: w.renewTTL, LetExpire: w.letExpire}
+		req := CircuitRequest{Queue: w.ch.Name, RoutingKey: key, Actor: w.actor, RenewTTL: w.renewTTL, LetExpire: w.letExpire, openedBefore: w.openedBefore}
 		switch r, err := w.broker.changeCircuit(ctx, w.ch.ID, req, "closed", true); {
 		case errors.Is(err, &domain.Error{Code: domain.WouldExpire}):
 			left[key] = domain.WouldExpire

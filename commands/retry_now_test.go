@@ -19,9 +19,9 @@ func (b broker) failFor(delay time.Duration, queue string, deliveries ...command
 
 func (b broker) retryNow(queue string, key *string) int {
 	b.t.Helper()
-	retried, err := b.RetryNow(b.t.Context(), commands.RetryNowRequest{Queue: queue, Actor: "ann", RoutingKey: key})
+	result, err := b.RetryNow(b.t.Context(), commands.RetryNowRequest{Queue: queue, Actor: "ann", RoutingKey: key})
 	require.NoError(b.t, err)
-	return int(retried)
+	return int(result.Retried)
 }
 
 // The distances put a failure next to its message in the log, some steps away, and into the index of late events.
@@ -84,16 +84,16 @@ func TestRetryNowInPages_Long(t *testing.T) {
 	}
 	pages := 0
 	failed := 0
-	retried, err := b.RetryNow(t.Context(), commands.RetryNowRequest{Queue: "q", Progress: func(retried int64) {
+	result, err := b.RetryNow(t.Context(), commands.RetryNowRequest{Queue: "q", Progress: func(soFar commands.RetryNowResult) {
 		pages++
-		for failed < int(retried) {
-			held := b.receive("q", min(970, int(retried)-failed))
+		for failed < int(soFar.Retried) {
+			held := b.receive("q", min(970, int(soFar.Retried)-failed))
 			b.failFor(time.Hour, "q", held...)
 			failed += len(held)
 		}
 	}})
 	require.NoError(t, err)
-	require.EqualValues(t, 10_000, retried)
+	require.EqualValues(t, 10_000, result.Retried)
 	require.Equal(t, 2, pages)
 	b.verify()
 }

@@ -25,6 +25,8 @@ type ReturnRequest struct {
 	All    bool
 	// To is another queue that gets the messages, also those that no queue has forwarded. Default: each goes to its source.
 	To string
+	// ToID leaves out the messages that have come after it. 0 is no bound.
+	ToID domain.MessageID
 	// DryRun counts the messages that would return if each found room, and changes nothing.
 	DryRun bool
 	// Permits reports whether messages may return to a queue. With To, it reports whether the caller may know about that queue's
@@ -57,6 +59,7 @@ type ReturnResult struct {
 	Skipped     map[ReturnObstacle]int64            // messages that stay in the error queue
 	Failed      map[domain.MessageID]ReturnObstacle // those of Skipped that were selected by IDs
 	Position    domain.Position                     // upper bound on the positions of the command's events
+	ToID        domain.MessageID                    // only in a dry run: it has counted no later message
 }
 
 // ReturnObstacle says why a message cannot return.
@@ -109,6 +112,7 @@ func (b Broker) Return(ctx context.Context, req ReturnRequest) (ReturnResult, er
 func (r *ReturnRequest) check() error {
 	var f check.Faults
 	f.Label("actor", r.Actor)
+	checkToID(&f, "toId", r.ToID)
 	if err := checkSelection(&f, r.IDs, r.Filter != nil, r.All); err != nil {
 		return err
 	}
@@ -145,6 +149,7 @@ type returnJob struct {
 	queue     core.Channel
 	target    core.Channel // only with To
 	result    ReturnResult
+	last      int64           // the last ID that it may select
 	permitted map[string]bool // what Permits has said
 	delays    map[string]bool // what MayDelay has said
 	busySince time.Time       // since when each attempt has met a lock; zero if the last one met none
@@ -168,11 +173,15 @@ func (j *returnJob) run(ctx context.Context) error {
 	if err := stmt.QueryRow(ctx, j.broker.env.Pool, lastAssignedSQL, nil, &j.result.Position); err != nil {
 		return err
 	}
+	// A message that fails again gets a new copy in the error queue, whose ID is beyond this position.
+	j.last = min(int64(j.result.Position), cmp.Or(int64(j.req.ToID), math.MaxInt64))
+	if j.req.DryRun {
+		j.result.ToID = domain.MessageID(j.last)
+	}
 	if j.req.IDs != nil {
 		return j.returnIDs(ctx)
 	}
-	// A message that fails again gets a new copy in the error queue, whose ID is beyond this position.
-	return j.returnUpTo(ctx, int64(j.result.Position))
+	return j.returnPages(ctx)
 }
 
 func (j *returnJob) findQueues(ctx context.Context) (err error) {
@@ -196,11 +205,11 @@ func (j *returnJob) findQueues(ctx context.Context) (err error) {
 	return err
 }
 
-// returnUpTo returns the selected messages up to an ID, page by page.
-func (j *returnJob) returnUpTo(ctx context.Context, last int64) error {
+// returnPages returns the selected messages, page by page.
+func (j *returnJob) returnPages(ctx context.Context) error {
 	counted := map[int64]ReturnObstacle{} // skipped messages beyond the end of their page, which the next has too if their run is split
 	for after := int64(0); ; {
-		plan, err := j.plan(ctx, returnPage{after: after, upTo: last, size: min(j.broker.deadLetterPageSize, returnPageSize)})
+		plan, err := j.plan(ctx, returnPage{after: after, upTo: j.last, size: min(j.broker.deadLetterPageSize, returnPageSize)})
 		if err != nil || len(plan) == 0 {
 			return err
 		}
@@ -227,7 +236,7 @@ func (j *returnJob) returnUpTo(ctx context.Context, last int64) error {
 }
 
 func (j *returnJob) returnIDs(ctx context.Context) error {
-	page := returnPage{upTo: int64(j.result.Position)}
+	page := returnPage{upTo: j.last}
 	for _, id := range j.req.IDs {
 		page.ids = append(page.ids, int64(id))
 	}

@@ -83,6 +83,7 @@ func (j *returnJob) sort(plan []plannedReturn) (byTarget map[string][]plannedRet
 	f := &j.filter
 	for _, m := range plan {
 		switch {
+		case m.ID > j.last: // its run begins earlier
 		case f.From != "" && f.From != m.Source, f.Reason != "" && f.Reason != m.Reason:
 		case m.Obstacle == "expired": // the sweeper is about to remove it
 		case (f.Detail != nil || f.ErrorClass != nil) && !j.permits(m.Source): // whether it matches would tell what its consumer has said

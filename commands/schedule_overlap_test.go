@@ -85,7 +85,7 @@ func TestScheduleSkipsWhileItsRunIsUnfinished(t *testing.T) {
 			require.False(t, j.fires(), "ready, without a key")
 			j.must(j.Snooze(ctx, settle("q", j.receive("q", 1)...), time.Hour))
 			require.False(t, j.fires(), "delayed")
-			j.must(j.Purge(ctx, "", "q"))
+			j.must(j.Purge(ctx, commands.PurgeRequest{Queue: "q"}))
 			require.True(t, j.fires(), "purged")
 			j.must(j.Erase(ctx, commands.EraseRequest{IDs: []domain.MessageID{j.state().MessageID}, Reason: "asked"}))
 			j.spec.TTL = time.Millisecond

@@ -217,13 +217,14 @@ end
 $$;
 
 -- Removes the ready, delayed and held messages of a queue, and returns their number. Messages in flight
--- and other dead letters stay.
-create function leat_core.purge_queue(queue integer, actor text) returns bigint
+-- and other dead letters stay, and so do those beyond last_id, if it is given.
+create function leat_core.purge_queue(queue integer, actor text, last_id bigint default null) returns bigint
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
     blocked text[] := leat_core.blocked_keys(queue, '', null);
     lanes   text[];
-    upto    bigint := (select s.last_value from leat.position_seq s);
+    upto    bigint := least(last_id, (select s.last_value from leat.position_seq s));
+    wanted  int8multirange := leat_core.ids_up_to(last_id);
     purged  bigint;
 begin
     perform leat_core.need_views();
@@ -236,18 +237,42 @@ begin
     -- this statement keep their messages.
     lanes := array(select l.routing_key from leat.lanes l where l.channel_id = queue and l.state <> $LANE_GONE order by l.routing_key for update);
     -- List the circuits again, because more may have opened during the wait for their lanes.
-    purged := leat_core.remove_held(queue, blocked, leat_core.lock_held(queue, leat_core.blocked_keys(queue, '', null)), actor, null);
+    purged := leat_core.remove_held(queue, blocked, leat_core.split_runs(leat_core.lock_held(queue, leat_core.blocked_keys(queue, '', null)), wanted),
+        actor, null);
     loop
-        purged := purged + (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, array(
+        purged := purged + (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, leat_core.split_runs(array(
             select r.ctid from leat.queue_runs r
-            where r.channel_id = queue and r.state <= $DELAYED
+            where r.channel_id = queue and r.state <= $DELAYED and (r.first_id > last_id) is not true
               and (not r.fifo or r.routing_key in (select u.key from unnest(lanes) u (key)))
-            for update), data => case when purged > 0 then '{"continues": true}'::jsonb end)).size;
+            for update), wanted), data => case when purged > 0 then '{"continues": true}'::jsonb end)).size;
         -- Repeat until nothing is left: while the purge waited for a lock, another transaction may have moved messages
         -- into new rows.
         exit when not exists (select from leat.queue_runs r where r.channel_id = queue and r.state <= $DELAYED and not r.fifo and r.first_id <= upto);
     end loop;
     return purged;
+end
+$$;
+
+-- Returns the position of the last event of the purge or cancellation that this transaction has just run, or 0 if that has
+-- removed nothing.
+create function leat_core.last_purge(queue integer, removed bigint) returns bigint
+language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
+declare
+    appended bigint;
+begin
+    if removed = 0 then
+        return 0;
+    end if;
+    appended := currval('leat.position_seq');
+    if (select e.kind = 'message.purged' from leat_core.event(appended) e) then
+        return appended;
+    end if;
+    return ( -- the purge has changed a circuit, whose events follow
+        select e.position from leat.events e
+        where e.channel_id = queue and e.position < appended and e.message_ids is not null and e.kind = 'message.purged'
+          and leat_core.is_own_transaction(e.xmin)
+        order by e.position desc
+        limit 1);
 end
 $$;
 

@@ -35,6 +35,8 @@ type Republish struct {
 
 	Newer         string // what the operator has chosen for NewerMessages: include, skip or ""
 	NewerMessages int64  // in a FIFO queue, the messages that follow a selected one of their key; with include they are among Messages
+
+	Stalled bool // set only by queries: it has not finished, and has made no progress for some seconds
 }
 
 // RepublishColumns is the SQL select list for a row of leat.republishes, aliased as r. Scan it into Republish.Columns.

@@ -61,7 +61,7 @@ func TestHistory(t *testing.T) {
 		}, "published delivered retried delivered extended released delivered discarded", queries.Discarded},
 		"purged": {func() domain.MessageID {
 			id := b.publish("q", numbered(1)...)[0]
-			_, err := b.broker.Purge(ctx, "", "q")
+			_, err := b.broker.Purge(ctx, commands.PurgeRequest{Queue: "q"})
 			require.NoError(t, err)
 			return id
 		}, "published purged", queries.Purged},
@@ -96,7 +96,7 @@ func TestHistory(t *testing.T) {
 			return err == nil && m.State == test.state
 		}, timeout, 10*time.Millisecond, name)
 		if test.state == queries.Ready {
-			_, err := b.broker.Purge(ctx, "", "q")
+			_, err := b.broker.Purge(ctx, commands.PurgeRequest{Queue: "q"})
 			require.NoError(t, err)
 		}
 	}

@@ -237,7 +237,7 @@ func (m *recallModel) dropHistory() {
 	m.drain()
 	m.ok(m.broker.PurgeDeadLetters(m.t.Context(), commands.DeadLetters{Queue: "billing", All: true}))
 	m.do(`delete from leat.dedup`)
-	m.ok(m.broker.Purge(m.t.Context(), "test", "invoices"))
+	m.ok(m.broker.Purge(m.t.Context(), commands.PurgeRequest{Queue: "invoices", Actor: "test"}))
 	var err error
 	m.logBegin, err = (&eventstore.Retention{Store: eventstore.New(m.pool), Age: time.Nanosecond}).Drop(m.t.Context())
 	require.NoError(m.t, err)

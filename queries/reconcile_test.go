@@ -266,7 +266,7 @@ var orderStories = []struct {
 	{"purged with many others", "cancelled in crowded", func(b books, o domain.MessageID, pause func()) {
 		b.do(`select count(*) from leat.publish_batch('crowded', array_fill('1'::text, array[5]), caused_by => array[$1::bigint])`, b.end("orders", o, "ack"))
 		pause()
-		b.ok(b.broker.Purge(b.t.Context(), "test", "crowded"))
+		b.ok(b.broker.Purge(b.t.Context(), commands.PurgeRequest{Queue: "crowded", Actor: "test"}))
 	}},
 	{"evicted", "missing", func(b books, o domain.MessageID, _ func()) {
 		b.send("tiny", b.end("orders", o, "ack"))

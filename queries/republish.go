@@ -26,7 +26,8 @@ const republishColumns = eventstore.RepublishColumns + `, coalesce(r.acked_by, '
        coalesce(r.superseded, 0),
        coalesce(r.recalled, 0),
        coalesce(r.newer, ''),
-       coalesce(r.newer_messages, 0)`
+       coalesce(r.newer_messages, 0),
+       not r.finished and r.changed_at < clock_timestamp() - interval '5s'`
 
 const republishesSQL = `-- queries.Republishes
 select ` + republishColumns + `
@@ -73,5 +74,5 @@ func (q *Queries) Republish(ctx context.Context, id domain.Position) (eventstore
 
 func scanRepublish(row pgx.CollectableRow) (r eventstore.Republish, err error) {
 	return r, row.Scan(append(r.Columns(), &r.AckedBy, &r.Again, &r.SkipLinks,
-		(*zeronull.Timestamptz)(&r.GoneUntil), &r.SkipRecalled, &r.Waiting, &r.Superseded, &r.Recalled, &r.Newer, &r.NewerMessages)...)
+		(*zeronull.Timestamptz)(&r.GoneUntil), &r.SkipRecalled, &r.Waiting, &r.Superseded, &r.Recalled, &r.Newer, &r.NewerMessages, &r.Stalled)...)
 }

@@ -169,32 +169,52 @@ func (p *Points) CommitAs(
 }
 
 const resetPointSQL = `-- replication.resetPoint
-select leat_core.reset_point($1, $2, $3, $4, $5, nullif($6::bigint, 0), nullif($7, ''))`
-
-// Reset moves a point to any position, back or ahead. Subscriptions to the point end with point_moved. They continue at
-// the new position when their consumers reconnect.
-func (p *Points) Reset(ctx context.Context, actor, stream, point string, start domain.Start) error {
-	if err := validatePointArgs(actor, stream, point); err != nil {
-		return err
-	}
-	at, err := startArgs(start)
-	if err != nil {
-		return err
-	}
-	p.flushEverywhere(ctx, stream, point) // store pending acks first, or the reset would log handled messages as skipped
-	return p.execPointChange(ctx, resetPointSQL, stream, point, append(at, actor)...)
-}
+select leat_core.reset_point($1, $2, $3, $4, $5, nullif($6::bigint, 0), nullif($7, ''), forward_only => $8)`
 
 const resetOvertakenSQL = `-- replication.resetOvertaken
 select leat_core.move_to_oldest($1, $2, nullif($3, ''), floats => true)`
 
-// ResetOvertaken resets to the earliest message only those partitions of a point that retention has overtaken. It moves
-// none back, so it ends no subscription.
-func (p *Points) ResetOvertaken(ctx context.Context, actor, stream, point string) error {
+// ResetMode says which moves a reset may make.
+type ResetMode int
+
+const (
+	// ResetAnywhere moves all partitions, back or ahead.
+	ResetAnywhere ResetMode = iota
+	// ResetForward leaves alone a point that has passed the position. The error is point_moved if only some partitions have.
+	ResetForward
+	// ResetOvertaken moves to the earliest message only those partitions that retention has overtaken. It moves none back, so
+	// it ends no subscription.
+	ResetOvertaken
+)
+
+// resetStatement returns the SQL of a reset, and its arguments after the stream and the point.
+func resetStatement(actor, stream, point string, start domain.Start, mode ResetMode) (sql string, args []any, err error) {
 	if err := validatePointArgs(actor, stream, point); err != nil {
+		return "", nil, err
+	}
+	if mode == ResetOvertaken {
+		return resetOvertakenSQL, []any{actor}, nil
+	}
+	args, err = startArgs(start)
+	return resetPointSQL, append(args, actor, mode == ResetForward), err
+}
+
+// Reset moves a point to any position, back or ahead. Subscriptions to the point end with point_moved. They continue at
+// the new position when their consumers reconnect.
+func (p *Points) Reset(ctx context.Context, actor, stream, point string, start domain.Start) error {
+	return p.ResetWith(ctx, actor, stream, point, start, ResetAnywhere)
+}
+
+// ResetWith is Reset, but makes only the moves that a mode allows.
+func (p *Points) ResetWith(ctx context.Context, actor, stream, point string, start domain.Start, mode ResetMode) error {
+	sql, args, err := resetStatement(actor, stream, point, start, mode)
+	if err != nil {
 		return err
 	}
-	return p.execPointChange(ctx, resetOvertakenSQL, stream, point, actor)
+	if mode != ResetOvertaken {
+		p.flushEverywhere(ctx, stream, point) // store pending acks first, or the reset would log handled messages as skipped
+	}
+	return p.execPointChange(ctx, sql, stream, point, args...)
 }
 
 const alignPointSQL = `-- replication.alignPoint

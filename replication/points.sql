@@ -247,6 +247,9 @@ $$;
 --
 -- Only operators skip. Their resets are noted as uncheckedReset beside the failure policy, until a projector has compared its
 -- stored offsets with them. Afterwards, a point behind those offsets only means that a commit was lost.
+--
+-- With forward_only, a point that has passed the offset stays as it is. The event has one offset for all partitions, so the
+-- reset is refused if only some have.
 create function leat_core.reset_point(
     stream       text,
     point        text,
@@ -255,13 +258,15 @@ create function leat_core.reset_point(
     start_time   timestamptz,
     known_epoch  bigint,
     actor        text,
-    skips        boolean default true
+    skips        boolean default true,
+    forward_only boolean default false
 ) returns void
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
     stream_start record := leat_core.find_start(stream, kind, start_offset, start_time, known_epoch, true);
     floats       bigint := case kind when 'earliest' then stream_start.next_offset end;
     old_point    leat.points;
+    cursors      record;
     noted        jsonb;
     moved        bigint;
 begin
@@ -272,16 +277,23 @@ begin
     end if;
     -- These locks order every commit either before the reset event or after this transaction.
     perform from leat.point_cursors c where c.channel_id = stream_start.channel_id and c.name = point order by c.partition for update;
+    select min(c.next_offset) as lowest, max(c.next_offset) as highest into cursors
+    from leat.point_cursors c where c.channel_id = stream_start.channel_id and c.name = point;
+    if forward_only and cursors.highest > stream_start.next_offset then
+        if cursors.lowest < stream_start.next_offset then
+            raise exception 'Some partitions of point % have passed offset %, and would move back. If its readers keep running, pause it first.',
+                point, stream_start.next_offset using errcode = 'LE037';
+        end if;
+        return;
+    end if;
     if skips then
         perform leat_core.refuse_reset_before_parked(old_point, stream, stream_start.next_offset);
         noted := old_point.failures || jsonb_build_object('uncheckedReset', jsonb_build_object(
-            'from', coalesce((old_point.failures #>> '{uncheckedReset,from}')::bigint, (
-                select min(c.next_offset) from leat.point_cursors c where c.channel_id = stream_start.channel_id and c.name = point)),
+            'from', coalesce((old_point.failures #>> '{uncheckedReset,from}')::bigint, cursors.lowest),
             'count', 1 + coalesce((old_point.failures #>> '{uncheckedReset,count}')::bigint, 0)));
     end if;
     moved := leat_core.append('point.reset', stream_start.channel_id, actor, null, jsonb_build_object('point', point, 'next', stream_start.next_offset,
-        'skipsFrom', least(stream_start.next_offset, (
-            select min(c.next_offset) from leat.point_cursors c where skips and c.channel_id = stream_start.channel_id and c.name = point)))
+        'skipsFrom', least(stream_start.next_offset, case when skips then cursors.lowest end))
         || leat_core.left_behind(stream_start.channel_id, point) || jsonb_strip_nulls(jsonb_build_object('floatsAt', floats, 'failures', noted)));
     update leat.points p set generation = moved, floats_at = floats, began_at = null, failures = coalesce(noted, p.failures)
     where p.channel_id = stream_start.channel_id and p.name = point;

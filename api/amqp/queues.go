@@ -226,7 +226,7 @@ func (ch *channel) purgeQueue(m *codec.QueuePurge) error {
 		if found.Kind == spec.Stream {
 			return newFault(notImplemented, "queue.purge not supported by stream %s", c.queueAddress(name))
 		}
-		purged, err := c.server.Commands.Purge(ctx, c.actor, found.Name)
+		purged, err := c.server.Commands.Purge(ctx, commands.PurgeRequest{Queue: found.Name, Actor: c.actor})
 		resp.MessageCount = uint32(min(purged.Removed, math.MaxUint32))
 		return err
 	})

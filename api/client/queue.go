@@ -67,6 +67,11 @@ func (c *Client) PurgeWithResult(ctx context.Context, queue string) (api.PurgeRe
 	return call[api.PurgeResult](ctx, c, queueActionRequest(queue, "purge", nil))
 }
 
+// PurgeSelected is PurgeWithResult, but can also count the messages only, or leave those that have come after such a count.
+func (c *Client) PurgeSelected(ctx context.Context, queue string, r api.PurgeRequest) (api.PurgeResult, error) {
+	return call[api.PurgeResult](ctx, c, queueActionRequest(queue, "purge", r))
+}
+
 // AlterMessage changes when a waiting message is delivered, or its priority.
 func (c *Client) AlterMessage(ctx context.Context, queue string, id domain.MessageID, patch api.MessagePatch) (api.WaitingMessage, error) {
 	return call[api.WaitingMessage](ctx, c, request{method: http.MethodPatch, path: messagePath(queue, id), body: patch})

@@ -158,14 +158,14 @@ func (s *server) closeCircuits(c *call) error {
 	}
 	c.op.readOnly = wire.DryRun
 	toWire := func(r commands.CloseCircuitsResult) api.CloseCircuitsResult {
-		r.NextExpiryAt = utcOrNil(r.NextExpiryAt)
+		r.NextExpiryAt, r.CountedAt = utcOrNil(r.NextExpiryAt), utcOrNil(r.CountedAt)
 		return api.CloseCircuitsResult(r)
 	}
 	return runWithProgress(c, toWire, func(progress func(commands.CloseCircuitsResult)) (commands.CloseCircuitsResult, error) {
 		return s.Commands.CloseCircuits(c.ctx(), commands.CloseCircuitsRequest{
 			Queue: c.nameParam(), Actor: c.actor, Recover: wire.Recover, ReplaySkipped: !wire.ExceptSkipped, RenewTTL: wire.RenewTTL,
 			LetExpire: wire.LetExpire, Cursor: wire.Cursor, Limit: wire.Limit, RoutingKeys: *cmp.Or(wire.RoutingKeys, new([]string)),
-			AllPages: wire.AllPages, DryRun: wire.DryRun, Progress: progress,
+			AllPages: wire.AllPages, OpenedBefore: wire.OpenedBefore, DryRun: wire.DryRun, Progress: progress,
 		})
 	})
 }

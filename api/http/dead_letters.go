@@ -205,7 +205,7 @@ func (s *server) recoverDeadLetters(c *call) error {
 	chosen.DryRun, c.op.readOnly = wire.DryRun, wire.DryRun
 	req := commands.RecoverRequest{
 		DeadLetters: chosen, TTL: time.Duration(wire.TTL), Overtake: wire.Overtake, CloseCircuits: wire.CloseCircuits, RenewTTL: wire.RenewTTL,
-		LetExpire: wire.LetExpire,
+		LetExpire: wire.LetExpire, OpenedBefore: wire.OpenedBefore,
 	}
 	if wire.To != nil {
 		if *wire.To == "" {
@@ -392,7 +392,8 @@ func recoverResultOf(r commands.DeadLettersResult, errorQueues []string) api.Rec
 
 func purgeResultOf(r commands.DeadLettersResult) api.PurgeDeadLettersResult {
 	return api.PurgeDeadLettersResult{
-		Purged: r.Done, Remaining: r.Remaining, Failed: failedMessages(r.Failed), Position: r.Position, Preview: deadLettersPreviewOf(r.Preview),
+		Purged: r.Done, Remaining: r.Remaining, Failed: failedMessages(r.Failed), Position: r.Position, Event: r.Event,
+		Preview: deadLettersPreviewOf(r.Preview),
 	}
 }
 
@@ -401,7 +402,8 @@ func deadLettersPreviewOf(p *commands.DeadLettersPreview) *api.DeadLettersPrevie
 		return nil
 	}
 	return &api.DeadLettersPreview{
-		Selected: p.Selected, Circuits: p.Circuits, Skipped: p.Skipped, NextExpiryAt: utcOrNil(p.NextExpiryAt), CountedAt: p.CountedAt.UTC(),
+		Selected: p.Selected, Circuits: p.Circuits, Skipped: p.Skipped, Overtaking: p.Overtaking,
+		NextExpiryAt: utcOrNil(p.NextExpiryAt), CountedAt: p.CountedAt.UTC(),
 	}
 }
 

@@ -85,10 +85,10 @@ func TestDryRunsOfCircuitsAndRemovals(t *testing.T) {
 	for _, key := range []string{"ann", "bob", "cy"} {
 		s.block(key, 2)
 	}
-	s.publish("f", `{"payload":1,"routingKey":"dan"}`)
-	require.Equal(t, api.PurgeResult{Purged: 7, Held: 6}, preview[api.PurgeResult](s, "/v1/queues/f/purge", ""))
-	require.Equal(t, api.CancelResult{Cancelled: 2, Held: 2}, preview[api.CancelResult](s, "/v1/queues/f/cancel", `"routingKey":"ann"`))
-	require.Equal(t, api.CancelResult{Cancelled: 1}, preview[api.CancelResult](s, "/v1/queues/f/cancel", `"routingKey":"dan"`))
+	last := s.publish("f", `{"payload":1,"routingKey":"dan"}`)
+	require.Equal(t, api.PurgeResult{Purged: 7, Held: 6, ToID: last}, preview[api.PurgeResult](s, "/v1/queues/f/purge", ""))
+	require.Equal(t, api.CancelResult{Cancelled: 2, Held: 2, ToID: last}, preview[api.CancelResult](s, "/v1/queues/f/cancel", `"routingKey":"ann"`))
+	require.Equal(t, api.CancelResult{Cancelled: 1, ToID: last}, preview[api.CancelResult](s, "/v1/queues/f/cancel", `"routingKey":"dan"`))
 	dead := preview[api.PurgeDeadLettersResult](s, "/v1/queues/f/dead-letters/purge", `"filter":{"reason":"rejected"}`)
 	require.Equal(t, []int64{3, 3}, []int64{dead.Purged, dead.Preview.Circuits})
 
@@ -103,7 +103,9 @@ func TestDryRunsOfCircuitsAndRemovals(t *testing.T) {
 		{`"routingKeys":["bob","bob","dan"],"recover":false`, api.CloseCircuitsResult{Closed: 1, Remaining: 3}},
 		{`"allPages":true`, api.CloseCircuitsResult{Closed: 2, Messages: 6}},
 	} {
-		require.Equal(t, step.want, preview[api.CloseCircuitsResult](s, path, step.fields))
+		said := preview[api.CloseCircuitsResult](s, path, step.fields)
+		said.CountedAt = nil
+		require.Equal(t, step.want, said)
 		require.Equal(t, step.want, read[api.CloseCircuitsResult](s.must(200, "POST", path, "{"+step.fields+"}")))
 	}
 

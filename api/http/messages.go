@@ -116,13 +116,13 @@ func (s *server) cancelMessages(c *call) error {
 	}
 	if req.DryRun {
 		c.op.readOnly = true
-		result, err := s.Commands.PreviewRemoval(c.ctx(), c.nameParam(), &req.RoutingKey)
+		result, err := s.Commands.PreviewRemoval(c.ctx(), commands.PurgeRequest{Queue: c.nameParam(), ToID: req.ToID}, &req.RoutingKey)
 		if err != nil {
 			return err
 		}
-		return c.respond(http.StatusOK, api.CancelResult{Cancelled: result.Removed, Held: result.Held, InFlight: result.InFlight})
+		return c.respond(http.StatusOK, api.CancelResult{Cancelled: result.Removed, Held: result.Held, InFlight: result.InFlight, ToID: result.ToID})
 	}
-	result, err := s.Commands.Cancel(c.ctx(), commands.CancelRequest{Queue: c.nameParam(), Actor: c.actor, RoutingKey: req.RoutingKey})
+	result, err := s.Commands.Cancel(c.ctx(), commands.CancelRequest{Queue: c.nameParam(), Actor: c.actor, RoutingKey: req.RoutingKey, ToID: req.ToID})
 	if err != nil {
 		return err
 	}
@@ -130,7 +130,7 @@ func (s *server) cancelMessages(c *call) error {
 }
 
 func cancelResultOf(r commands.Removal) api.CancelResult {
-	return api.CancelResult{Cancelled: r.Removed, InFlight: r.InFlight, Warning: inFlightWarning(r.InFlight)}
+	return api.CancelResult{Cancelled: r.Removed, InFlight: r.InFlight, Warning: inFlightWarning(r.InFlight), Event: r.Event}
 }
 
 // inFlightWarning tells of the messages that a cancellation or a purge has left with consumers.
@@ -162,10 +162,12 @@ func (s *server) retryNow(c *call) error {
 		return err
 	}
 	c.op.readOnly = req.DryRun
-	result := func(retried int64) api.RetryNowResult { return api.RetryNowResult{Retried: retried} }
-	return runWithProgress(c, result, func(progress func(int64)) (int64, error) {
+	result := func(r commands.RetryNowResult) api.RetryNowResult {
+		return api.RetryNowResult{Retried: r.Retried, CountedAt: utcOrNil(r.CountedAt)}
+	}
+	return runWithProgress(c, result, func(progress func(commands.RetryNowResult)) (commands.RetryNowResult, error) {
 		return s.Commands.RetryNow(c.ctx(), commands.RetryNowRequest{
-			Queue: c.nameParam(), Actor: c.actor, RoutingKey: req.RoutingKey, DryRun: req.DryRun, Progress: progress,
+			Queue: c.nameParam(), Actor: c.actor, RoutingKey: req.RoutingKey, FailedBefore: req.FailedBefore, DryRun: req.DryRun, Progress: progress,
 		})
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"leat/api"
 	"leat/eventstore/domain"
 	"leat/queries"
+	"leat/replication"
 )
 
 var planResetDoc = operation{
@@ -21,7 +22,7 @@ func (s *server) planReset(c *call) error {
 	if err != nil {
 		return err
 	}
-	before, after, err := s.Points.TryReset(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), start, to.KeepAhead)
+	before, after, err := s.Points.TryReset(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), start, resetModeOf(to))
 	if err != nil {
 		return err
 	}
@@ -48,6 +49,17 @@ func (s *server) planReset(c *call) error {
 		return err
 	}
 	return c.respond(http.StatusOK, wire)
+}
+
+func resetModeOf(to api.PointStart) replication.ResetMode {
+	switch {
+	case to.KeepAhead:
+		return replication.ResetOvertaken
+	case to.ForwardOnly:
+		return replication.ResetForward
+	default:
+		return replication.ResetAnywhere
+	}
 }
 
 // decodeReset reads and checks the body of a reset.

@@ -184,20 +184,13 @@ func (s *server) resetPoint(c *call) error {
 	if err != nil {
 		return err
 	}
-	if to.KeepAhead {
-		return s.resetOvertaken(c)
-	}
-	if err := s.Points.Reset(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), start); err != nil {
+	if err := s.Points.ResetWith(c.ctx(), c.actor, c.nameParam(), c.pathParam("point"), start, resetModeOf(to)); err != nil {
 		return err
+	}
+	if to.KeepAhead {
+		return s.respondWithPoint(c)
 	}
 	return s.respondWithPlacedPoint(c, http.StatusOK)
-}
-
-func (s *server) resetOvertaken(c *call) error {
-	if err := s.Points.ResetOvertaken(c.ctx(), c.actor, c.nameParam(), c.pathParam("point")); err != nil {
-		return err
-	}
-	return s.respondWithPoint(c)
 }
 
 var alignPointDoc = operation{

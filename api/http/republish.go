@@ -263,6 +263,6 @@ func republishOf(r eventstore.Republish) api.Republish {
 		Copies: r.Copies, Dead: r.Dead, Unroutable: r.Unroutable, Gone: r.Gone, Done: r.Done, Finished: r.Finished,
 		StartedAt: r.StartedAt.UTC(), ChangedAt: r.ChangedAt.UTC(), AckedBy: r.AckedBy, Again: r.Again, SkipLinks: r.SkipLinks,
 		SkipRecalled: r.SkipRecalled, Waiting: r.Waiting, Superseded: r.Superseded, Recalled: r.Recalled, GoneUntil: goneUntil,
-		Newer: r.Newer, NewerMessages: r.NewerMessages,
+		Newer: r.Newer, NewerMessages: r.NewerMessages, Stalled: r.Stalled,
 	}
 }

@@ -34,7 +34,7 @@ func (s *server) returnDeadLetters(c *call) error {
 		return err
 	}
 	c.op.readOnly = wire.DryRun
-	req := commands.ReturnRequest{Queue: c.nameParam(), Actor: c.actor, IDs: wire.IDs, Filter: filter, All: wire.All, DryRun: wire.DryRun}
+	req := commands.ReturnRequest{Queue: c.nameParam(), Actor: c.actor, IDs: wire.IDs, Filter: filter, All: wire.All, ToID: wire.ToID, DryRun: wire.DryRun}
 	if wire.To != nil {
 		err = s.authorizeMove(c, &req, *wire.To)
 	} else {
@@ -89,6 +89,7 @@ func (s *server) authorizeMove(c *call, req *commands.ReturnRequest, to string) 
 func returnResultOf(r commands.ReturnResult) api.ReturnResult {
 	result := api.ReturnResult{
 		CircuitOpen: r.CircuitOpen, Queues: []api.ReturnedToQueue{}, Skipped: []api.SkippedReturns{}, Failed: []api.FailedReturn{}, Position: r.Position,
+		ToID: r.ToID,
 	}
 	for _, queue := range slices.Sorted(maps.Keys(r.Returned)) {
 		result.Returned += r.Returned[queue]

@@ -122,19 +122,22 @@ func (s *server) purge(c *call) error {
 	if err := c.decodeBody(&req); err != nil {
 		return err
 	}
+	purge := commands.PurgeRequest{Queue: c.nameParam(), Actor: c.actor, ToID: req.ToID}
 	if req.DryRun {
 		c.op.readOnly = true
-		result, err := s.Commands.PreviewRemoval(c.ctx(), c.nameParam(), nil)
+		result, err := s.Commands.PreviewRemoval(c.ctx(), purge, nil)
 		if err != nil {
 			return err
 		}
-		return c.respond(http.StatusOK, api.PurgeResult{Purged: result.Removed, Held: result.Held, InFlight: result.InFlight})
+		return c.respond(http.StatusOK, api.PurgeResult{Purged: result.Removed, Held: result.Held, InFlight: result.InFlight, ToID: result.ToID})
 	}
-	result, err := s.Commands.Purge(c.ctx(), c.actor, c.nameParam())
+	result, err := s.Commands.Purge(c.ctx(), purge)
 	if err != nil {
 		return err
 	}
-	return c.respond(http.StatusOK, api.PurgeResult{Purged: result.Removed, InFlight: result.InFlight, Warning: inFlightWarning(result.InFlight)})
+	return c.respond(http.StatusOK, api.PurgeResult{
+		Purged: result.Removed, InFlight: result.InFlight, Warning: inFlightWarning(result.InFlight), Event: result.Event,
+	})
 }
 
 // respondWithSettlement responds with the result of a settlement, and logs rejected receipts.

@@ -1,9 +1,9 @@
 -- Removes the ready, delayed and held messages of a routing key, and returns their number. The events do not name the key,
--- so an erasure has nothing to remove from them.
+-- so an erasure has nothing to remove from them. Messages beyond last_id stay, if it is given.
 --
 -- The key's append lock makes cancellations take turns, also in a standard queue. So each sees what the transaction of the
 -- previous one has published.
-create function leat_core.cancel_key(queue integer, key text, actor text) returns bigint
+create function leat_core.cancel_key(queue integer, key text, actor text, last_id bigint default null) returns bigint
 language plpgsql
 set search_path = ''
 set plan_cache_mode = force_generic_plan
@@ -11,6 +11,7 @@ set enable_seqscan = off
 set enable_bitmapscan = off as $$
 declare
     channel leat.channels := leat_core.hold_queue(queue);
+    wanted  int8multirange := leat_core.ids_up_to(last_id);
     runs    tid[];
     held    bigint := 0;
     dead    bigint := leat_core.dead_entries('leat.runs_key');
@@ -42,7 +43,7 @@ begin
         end if;
         perform leat_core.lock_lane(channel, key);
         if exists (select from leat.circuits c where c.channel_id = queue and c.routing_key = key and c.state <> 'closed') then
-            held := leat_core.remove_held(queue, array[key], leat_core.lock_held(queue, array[key]), actor, 'cancelled');
+            held := leat_core.remove_held(queue, array[key], leat_core.split_runs(leat_core.lock_held(queue, array[key]), wanted), actor, 'cancelled');
         end if;
     end if;
     runs := leat_core.lock_key_runs(channel, key, null, null);
@@ -52,7 +53,7 @@ begin
         runs := leat_core.unmix_runs(runs);
         runs := array(select r.ctid from leat.queue_runs r where r.ctid = any (runs) and r.routing_key = key);
     end if;
-    runs := leat_core.split_off_key(runs, key);
+    runs := leat_core.split_runs(leat_core.split_off_key(runs, key), wanted);
     return held + (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, runs,
         data => jsonb_strip_nulls(jsonb_build_object('reason', 'cancelled', 'continues', nullif(held > 0, false))))).size;
 end

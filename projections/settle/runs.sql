@@ -1,6 +1,12 @@
 -- A run is a row of leat.queue_runs: a batch of messages in the same state. Messages change in three steps: lock their
 -- runs, split the runs so that they have no other messages, and move the runs by an event.
 
+-- Returns the set of all ids up to last, or null if last is null.
+create function leat_core.ids_up_to(last bigint) returns int8multirange
+language sql immutable as $$
+    select case when last is not null then int8multirange(int8range(null, least(last, 9223372036854775806), '[]')) end
+$$;
+
 -- Returns ids as a set that a scan can test quickly.
 create function leat_core.id_set(ids bigint[]) returns int8multirange
 language sql immutable as $$

@@ -23,16 +23,18 @@ func purgeCommand(c *cli) *cobra.Command {
 		Short: "Remove all ready, delayed and held messages of a queue",
 		Long: "Remove all ready and delayed messages of a queue, and those that its circuits hold. Messages in flight and\n" +
 			"other dead letters stay, and the log keeps every message. To include the messages that workers have\n" +
-			"prefetched, run leat pause first. The command asks before it removes anything. Without a terminal it needs --yes.",
+			"prefetched, run leat pause first. The command asks before it removes anything, and leaves the messages that\n" +
+			"arrive while it asks. Without a terminal it needs --yes.",
 	}
 	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask before removing them")
 	cmd.RunE = c.withBroker(func(c *call) error {
+		var request api.PurgeRequest
 		if !*yes {
-			if err := c.confirmPurge(); err != nil {
+			if err := c.confirmPurge(&request); err != nil {
 				return err
 			}
 		}
-		result, err := c.broker.PurgeWithResult(c.ctx(), c.args[0])
+		result, err := c.broker.PurgeSelected(c.ctx(), c.args[0], request)
 		if err != nil {
 			return withInterruptionNote(err, "either all of the messages are removed or none, because that is one transaction",
 				"if leat peek still lists them, run the command again, which also removes those that have come since")
@@ -56,44 +58,27 @@ func leftInFlightText(messages int64) string {
 
 var errNotPurged = errors.New("nothing was removed")
 
-func (c *call) confirmPurge() error {
+// confirmPurge shows what a purge would remove, and asks. It narrows the request to the messages that it has counted, unless
+// the broker does not say where its count ends.
+func (c *call) confirmPurge(request *api.PurgeRequest) error {
 	if err := c.requireTerminal(); err != nil {
 		return err
 	}
-	channel, err := c.broker.Channel(c.ctx(), c.args[0])
+	plan, err := c.broker.PurgeSelected(c.ctx(), c.args[0], api.PurgeRequest{DryRun: true})
 	if err != nil {
 		return err
 	}
-	n := countsOf(channel)
-	held, err := c.countHeld(channel)
-	if err != nil {
-		return err
+	request.ToID = plan.ToID
+	what, later := pluralize(plan.Purged-plan.Held, "ready or delayed message"), "stay"
+	if plan.Held > 0 {
+		what += " and " + pluralize(plan.Held, "held message")
 	}
-	what := fmt.Sprintf("%d ready and %d delayed", n.Ready, n.Delayed)
-	if held > 0 {
-		what = fmt.Sprintf("%d ready, %d delayed and %d held", n.Ready, n.Delayed, held)
+	if plan.ToID == 0 {
+		later = "are removed too"
 	}
-	return c.confirm(fmt.Sprintf("Messages that wait for a retry count as delayed, and those that arrive before you answer are removed too.\n"+
-		"%d in flight and %s stay. %s\nRemove %s messages of %s?",
-		n.InFlight, pluralize(max(n.Dead-held, 0), "dead letter"), undoPurgeText, what, terminalSafe(channel.Name)))
-}
-
-// countHeld returns how many messages the circuits of a queue hold.
-func (c *call) countHeld(queue api.Channel) (held int64, err error) {
-	filter := client.CircuitsFilter{Channel: queue.Name, Limit: 1000}
-	for more := countsOf(queue).OpenCircuits > 0; more; more = filter.Cursor != "" {
-		page, err := c.broker.Circuits(c.ctx(), filter)
-		if err != nil {
-			return 0, err
-		}
-		for _, circuit := range page.Circuits {
-			if circuit.Counts != nil {
-				held += circuit.Counts.Held
-			}
-		}
-		filter.Cursor = page.NextCursor
-	}
-	return held, nil
+	return c.confirm(fmt.Sprintf("Messages that wait for a retry count as delayed. Those that arrive before you answer %s.\n"+
+		"Failed dead letters stay, and so do the %d in flight, unless they return to the queue before you answer.\n%s\nRemove %s of %s?",
+		later, plan.InFlight, undoPurgeText, what, terminalSafe(c.args[0])))
 }
 
 const undoPurgeText = "While the log keeps the removed messages, leat republish can publish them again."
@@ -110,33 +95,30 @@ func (c *call) confirmDeadLetterPurge(request *api.PurgeDeadLettersRequest) erro
 	if len(request.IDs) > 0 {
 		return c.confirm(question(pluralize(len(request.IDs), "dead letter")))
 	}
+	dry := *request
+	dry.DryRun = true
+	plan, err := c.broker.PurgeDeadLetters(c.ctx(), c.args[0], dry, nil)
+	if err != nil {
+		return err
+	}
 	filter := cmp.Or(request.Filter, &api.DeadLettersFilter{})
+	if filter.DiedBefore == nil || filter.DiedBefore.After(plan.Preview.CountedAt) {
+		filter.DiedBefore = &plan.Preview.CountedAt
+	}
+	*request = api.PurgeDeadLettersRequest{Filter: filter}
 	found, err := c.broker.DeadLetterGroups(c.ctx(), groupsSelectedBy(c.args[0], filter))
 	if err != nil {
 		return err
 	}
-	var (
-		summary strings.Builder
-		latest  time.Time
-	)
+	var summary strings.Builder
 	for _, g := range found.Groups {
 		fmt.Fprintf(&summary, "%8d  %s", g.Messages, briefReason(g.Reason, "", g.ErrorClass))
 		if g.Reason == "circuit_open" {
 			summary.WriteString(": these have not failed, but followed a failed message of their key")
 		}
 		summary.WriteString("\n")
-		if g.LastAt.After(latest) {
-			latest = g.LastAt
-		}
 	}
-	what := pluralize(found.Messages, "dead letter")
-	if found.Complete && len(found.Omitted) == 0 {
-		filter.DiedBefore = new(latest.Add(time.Microsecond))
-		*request = api.PurgeDeadLettersRequest{Filter: filter}
-	} else {
-		what = "at least " + what
-	}
-	return c.confirm(summary.String() + question(what))
+	return c.confirm(summary.String() + question(pluralize(plan.Purged, "dead letter")))
 }
 
 // groupsSelectedBy returns the query that counts, by error class, what the flags of a purge select.
