@@ -1,10 +1,10 @@
-import { call, type Refusal, type Schemas } from '../api'
+import type { Schemas } from '../api'
 import { many } from '../format'
-import { Command, Field, interruption } from '../ui/command'
+import { Command, Field } from '../ui/command'
 import type { Form } from '../ui/form'
 import { Note, Response } from '../ui/page'
-import { useDryRun } from '../ui/preview'
-import { Progress, Total, totalOf } from '../ui/progress'
+import { type DryRun, dryRun, type Previewed } from '../ui/preview'
+import { inSteps } from '../ui/progress'
 import { Ago } from '../ui/value'
 
 type Circuit = Schemas['KeyCircuit']
@@ -16,6 +16,9 @@ type Choices = Record<'renew' | 'letExpire', ReturnType<Form<object>['box']>>
 export function staysOpen(circuits: number) {
   return `${many(circuits, 'circuit stays', 'circuits stay')} open, because the newest message is past its TTL, so that the key would end on an older one.`
 }
+
+export const laterCircuits =
+  'Circuits that are opened after its first count stay open. The others also return the messages that join them until you confirm.'
 
 /** Says which held messages would expire on their return, and offers to keep them. */
 export function Expiries({
@@ -64,7 +67,7 @@ interface CloseProps {
   done: () => void
 }
 
-interface Fields {
+interface Fields extends Pick<CloseProps, 'circuits' | 'allOf'> {
   queue: string
   recover: boolean
   renewTtl: boolean
@@ -73,7 +76,7 @@ interface Fields {
 
 const route = '/v1/queues/{name}/circuits/close-all'
 
-function requestOf({ circuits, allOf }: CloseProps, { queue, recover, renewTtl, letExpire }: Fields) {
+function requestOf({ circuits, allOf, queue, recover, renewTtl, letExpire }: Fields) {
   const routingKeys = circuits.filter(({ channel }) => channel === queue).map(({ routingKey }) => routingKey)
   return {
     path: { name: queue },
@@ -82,8 +85,7 @@ function requestOf({ circuits, allOf }: CloseProps, { queue, recover, renewTtl, 
 }
 
 /** Closes the selected circuits of a queue, or all of them. */
-export function Close(props: CloseProps) {
-  const { allowed, circuits, allOf, done } = props
+export function Close({ allowed, circuits, allOf, done }: CloseProps) {
   const queues = [...new Set(circuits.map(({ channel }) => channel))]
   const some = circuits.length === 1 ? 'a circuit' : `${circuits.length} circuits`
   return (
@@ -93,25 +95,23 @@ export function Close(props: CloseProps) {
       title={allOf ? `Close all circuits of ${allOf}` : `Close ${some}`}
       disabled={circuits.length === 0}
       stoppable
-      fields={{ queue: allOf ?? queues[0] ?? '', recover: true, renewTtl: false, letExpire: false }}
-      run={async ({ values, progress, signal, shown }) => {
-        let closed = 0
-        const step = (soFar: Closed) => {
-          closed = soFar.closed
-          progress(<Progress done={closed} all={totalOf(shown)} />)
+      fields={{ circuits, allOf, queue: allOf ?? queues[0] ?? '', recover: true, renewTtl: false, letExpire: false }}
+      preview={({ values }) =>
+        dryRun(route, requestOf(values), { bound: ({ countedAt }) => ({ openedBefore: countedAt }), moves: laterCircuits })
+      }
+      run={async ({ shown, ...run }) => {
+        const result = await inSteps(route, shown.request, run, {
+          all: shown.closed,
+          done: ({ closed }) => closed,
+          words: (n) => `${many(n, 'circuit was', 'circuits were')} closed`,
+        })
+        if (queues.length <= 1) {
+          done()
         }
-        try {
-          const result = await call('post', route, requestOf(props, values), { signal, step })
-          if (queues.length <= 1) {
-            done()
-          }
-          return resultOf(result)
-        } catch (fault) {
-          throw interruption(fault as Refusal, signal, `${many(closed, 'circuit was', 'circuits were')} closed`, 'as they were')
-        }
+        return resultOf(result)
       }}
     >
-      {({ values, field, box }) => (
+      {({ preview, field, box }) => (
         <>
           {queues.length > 1 && (
             <Field name="Queue" hint="This closes the circuits of one queue. The others stay selected.">
@@ -128,30 +128,29 @@ export function Close(props: CloseProps) {
           <label>
             <input type="checkbox" {...box('recover')} /> Recover the dead letters behind them first, in order
           </label>
-          <Preview of={requestOf(props, values)} renew={box('renewTtl')} letExpire={box('letExpire')} />
+          <Plan of={preview} renew={box('renewTtl')} letExpire={box('letExpire')} />
         </>
       )}
     </Command>
   )
 }
 
-function Preview({ of: request, ...choices }: Choices & { of: ReturnType<typeof requestOf> }) {
+function Plan({ of: preview, ...choices }: Choices & { of: Previewed<DryRun<typeof route>> }) {
   return (
-    <Response of={useDryRun(route, request)}>
-      {({ closed, messages, expired, remaining, nextExpiryAt, wouldExpire }) => (
+    <Response of={preview}>
+      {({ closed, messages, expired, remaining, nextExpiryAt, wouldExpire, request: { body } }) => (
         <>
-          <Total of={closed} />
           <p>
             New messages of <strong>{many(closed, 'routing key')}</strong> will be delivered again
-            {request.body.recover && `, after ${many(messages, 'recovered dead letter')}`}.
-            {'allPages' in request.body && ' This includes circuits that were opened by hand.'}
+            {body?.recover && `, after ${many(messages, 'recovered dead letter')}`}.
+            {body?.allPages && ' This includes circuits that were opened by hand.'}
           </p>
-          {request.body.recover ? (
+          {body?.recover ? (
             <>
               {remaining > 0 && (
                 <p>
                   {many(remaining, 'skipped dead letter stays', 'skipped dead letters stay')}, because newer messages may have
-                  replaced them.
+                  replaced {remaining === 1 ? 'it' : 'them'}.
                 </p>
               )}
               <Expiries expired={expired} next={nextExpiryAt} wouldExpire={wouldExpire} {...choices} />
@@ -170,7 +169,7 @@ function resultOf({ closed, busy, messages, expired, remaining, warning, wouldEx
     <Note kind={remaining + expired + busy + wouldExpire > 0 ? 'warn' : 'good'}>
       {many(closed, 'circuit')} closed, {many(messages, 'dead letter')} recovered.
       {expired > 0 && ` ${many(expired, 'message')} expired instead.`}
-      {remaining > 0 && ` ${many(remaining, 'dead letter stays', 'dead letters stay')}, and newer messages overtake them.`}
+      {remaining > 0 && ` ${many(remaining, 'dead letter stays', 'dead letters stay')}, and newer messages overtake ${remaining === 1 ? 'it' : 'them'}.`}
       {warning && ` ${warning}`}
       {wouldExpire > 0 && ` ${staysOpen(wouldExpire)}`}
       {busy > 0 && ` ${many(busy, 'circuit stays', 'circuits stay')} open, because a transaction holds the key. Try again.`}

@@ -1,15 +1,17 @@
 import type { ComponentChildren } from 'preact'
-import { call, type Refusal, type Schemas } from '../api'
+import type { Schemas } from '../api'
 import { many } from '../format'
 import { someChannel, useRights } from '../rights'
-import { ChannelInput, Command, Field, interruption } from '../ui/command'
+import { ChannelInput, Command, Field } from '../ui/command'
 import type { Form } from '../ui/form'
+import { useOutdated } from '../ui/outdated'
 import { Note, Response } from '../ui/page'
-import { useDryRun } from '../ui/preview'
-import { Progress, Total, totalOf } from '../ui/progress'
+import { type DryRun, dryRun } from '../ui/preview'
+import { inSteps } from '../ui/progress'
 import { Table } from '../ui/table'
 import { ChannelLink, MessageLink, UndoLink } from '../ui/value'
-import { Expiries, staysOpen } from './circuits_close'
+import { Expiries, laterCircuits, staysOpen } from './circuits_close'
+import { OrderAfterRestore } from './restore'
 
 /** Dead letters that match all of these. An empty text selects those without a key, a text or an error class. */
 export type Chosen = { channel?: string } & Pick<Schemas['DeadLettersFilter'], 'reason' | 'detail' | 'errorClass' | 'routingKey'>
@@ -27,33 +29,32 @@ interface Props extends Selection {
   done?: () => void
 }
 
-const asBefore = 'dead letters as before'
-const recounts = 5 // seconds between the counts of an open dialog
+const [recover, purge] = ['/v1/queues/{name}/dead-letters/recover', '/v1/queues/{name}/dead-letters/purge'] as const
 
-/** Selects by the ids, or else all that match. Given a confirmed dialog, it selects only those that the dialog has counted. */
-function selectionOf({ chosen: { channel: _, ...filter } = {}, ids }: Selection, shown?: FormData) {
+const laterDeadLetters = 'Dead letters that come after its first count stay.'
+
+/** Selects by the ids, or else all that match. Given the time of a count, it selects only those that were counted. */
+function selectionOf({ chosen: { channel: _, ...filter } = {}, ids }: Selection, diedBefore?: string) {
   if (ids.length > 0) {
     return { ids }
   }
-  const diedBefore = shown?.get('countedAt')?.toString()
   const key = filter.routingKey === '' ? { routingKey: undefined, withoutKey: true } : {}
-  return diedBefore || Object.keys(filter).length > 0 ? { filter: { ...filter, ...key, diedBefore } } : { all: true }
-}
-
-function Counted({ messages, at }: { messages: number; at?: string }) {
-  return (
-    <>
-      <strong>{many(messages, 'dead letter')}</strong>
-      <input type="hidden" name="countedAt" value={at} />
-    </>
-  )
+  return diedBefore || Object.keys(filter).length > 0 ? { all: undefined, filter: { ...filter, ...key, diedBefore } } : { all: true }
 }
 
 const recovering = { to: '', closeCircuits: true, renewTtl: false, letExpire: false, overtake: false }
 
-function recoveryOf(selection: Selection, { to, overtake, ...closing }: typeof recovering, shown?: FormData) {
-  const options = closing.closeCircuits ? closing : { overtake }
-  return { path: { name: selection.queue }, body: { ...selectionOf(selection, shown), to: to || undefined, ...options } }
+type Recovering = typeof recovering & { selection: Selection }
+
+function recoveryOf({ selection, to, overtake, ...closing }: Recovering) {
+  const body = { ...selectionOf(selection), to: to || undefined, ...(closing.closeCircuits ? closing : { overtake }) }
+  return dryRun(recover, { path: { name: selection.queue }, body }, {
+    bound: ({ preview }) => ({
+      ...selectionOf(selection, preview?.countedAt),
+      openedBefore: closing.closeCircuits ? preview?.countedAt : undefined,
+    }),
+    moves: closing.closeCircuits ? `${laterDeadLetters} ${laterCircuits}` : laterDeadLetters,
+  })
 }
 
 /** Sends dead letters back to their queue, or to another channel. */
@@ -67,39 +68,36 @@ export function Recover({ label, disabled, done, ...selection }: Props) {
       title={`Recover dead letters of ${queue}`}
       disabled={disabled}
       stoppable
-      fields={recovering}
-      run={async ({ values, progress, signal, shown }) => {
-        let recovered = 0
-        const step = (soFar: Schemas['RecoverResult']) => {
-          recovered = soFar.recovered
-          progress(<Progress done={recovered} all={totalOf(shown)} />)
-        }
-        try {
-          const request = recoveryOf(selection, values, shown)
-          const result = await call('post', '/v1/queues/{name}/dead-letters/recover', request, { signal, step })
-          done?.()
-          const { closed, byClosing } = result
-          return resultOf(
-            <>
-              {many(recovered, 'dead letter')} recovered. {!!closed && `${many(closed, 'circuit')} closed. `}
-              {values.to && !!byClosing && `${many(byClosing, 'of the messages is', 'of the messages are')} back in ${queue}. `}
-              See what becomes of them in <ChannelLink name={values.to || queue} />
-            </>,
-            result,
-          )
-        } catch (fault) {
-          throw interruption(fault as Refusal, signal, `${many(recovered, 'dead letter')} were recovered`, asBefore)
-        }
+      fields={{ ...recovering, selection }}
+      preview={({ values }) => recoveryOf(values)}
+      once={({ values }) => values.selection.ids.length > 0 && !values.to} // they keep their IDs, and may have died again
+      run={async ({ values: { to }, shown, ...run }) => {
+        const result = await inSteps(recover, shown.request, run, {
+          all: shown.recovered,
+          done: ({ recovered }) => recovered,
+          words: (n) => `${many(n, 'dead letter was', 'dead letters were')} recovered`,
+        })
+        done?.()
+        const { recovered, closed, byClosing } = result
+        return resultOf(
+          queue,
+          <>
+            {many(recovered, 'dead letter')} recovered. {!!closed && `${many(closed, 'circuit')} closed. `}
+            {to && !!byClosing && `${many(byClosing, 'of the messages is', 'of the messages are')} back in ${queue}. `}
+            See what happens next in <ChannelLink name={to || queue} />
+          </>,
+          result,
+        )
       }}
     >
-      {(form) => (
+      {(content) => (
         <>
           {may('publish', someChannel) && (
             <Field name="Target channel" hint="Leave it empty to send them back to where they came from.">
-              <ChannelInput value={form.values.to} placeholder={`back to ${queue}`} onInput={(to) => form.set({ to })} />
+              <ChannelInput value={content.values.to} placeholder={`back to ${queue}`} onInput={(to) => content.set({ to })} />
             </Field>
           )}
-          <Recovery of={selection} form={form} />
+          <Response of={content.preview}>{(plan) => <Recovery of={plan} {...content} />}</Response>
         </>
       )}
     </Command>
@@ -107,59 +105,63 @@ export function Recover({ label, disabled, done, ...selection }: Props) {
 }
 
 /** Says what a recovery would do, and asks what becomes of the circuits that it meets. */
-function Recovery({ of: selection, form: { values, box } }: { of: Selection; form: Form<typeof recovering> }) {
-  const { to, closeCircuits } = values
-  const plan = useDryRun('/v1/queues/{name}/dead-letters/recover', recoveryOf(selection, values), recounts)
+function Recovery({ of: plan, values, box }: { of: DryRun<typeof recover> } & Form<Recovering>) {
+  const { recovered, circuitOpen, byClosing = 0, expired, wouldExpire, preview } = plan
+  const { to, closeCircuits, overtake, selection } = values
+  const selected = to ? recovered - byClosing : recovered
+  const refused = !!preview?.overtaking && !overtake
+  useOutdated(refused)
   return (
-    <Response of={plan}>
-      {({ recovered, circuitOpen, byClosing = 0, expired, wouldExpire, preview }) => (
-        <>
-          <Total of={recovered} />
-          <p>
-            <Counted messages={to ? recovered - byClosing : recovered} at={preview?.countedAt} />{' '}
-            {to
-              ? `will become new messages of ${to}.`
-              : 'will be delivered again, before newer messages of the same routing key.'}
-            {circuitOpen > 0 && ` ${many(circuitOpen, 'other stays behind its circuit', 'others stay behind their circuits')}.`}
-          </p>
-          {!!preview?.circuits && (
-            <label>
-              <input type="checkbox" {...box('closeCircuits')} /> Close the {many(preview.circuits, 'circuit')} of their routing
-              keys
-              <br />
-              {closeCircuits && byClosing > 0 && (
-                <small>
-                  Then all {many(byClosing, to ? 'other dead letter' : 'dead letter')} behind them return to {selection.queue}, in
-                  order, whatever their reason.
-                </small>
-              )}
-            </label>
-          )}
-          {closeCircuits && (
-            <Expiries
-              expired={expired}
-              next={preview?.nextExpiryAt}
-              wouldExpire={wouldExpire}
-              renew={box('renewTtl')}
-              letExpire={box('letExpire')}
-            />
-          )}
-          {!closeCircuits && !to && selection.ids.length > 0 && (
-            <label>
-              <input type="checkbox" {...box('overtake')} /> Let them overtake earlier dead letters of their keys
-              <br />
-              <small>Otherwise the broker refuses a recovery that would break that order.</small>
-            </label>
-          )}
-          {!to && !!preview?.skipped && (
-            <Note kind="warn">
-              This includes {many(preview.skipped, 'skipped dead letter')}. Their keys have gone on without them, so an old
-              message may overwrite what a newer one has done.
-            </Note>
-          )}
-        </>
+    <>
+      {refused ? (
+        <Note kind="warn">
+          This would overtake earlier dead letters of the same routing key. Close the circuit, which keeps the order, or allow it
+          below.
+        </Note>
+      ) : (
+        <p>
+          <strong>{many(selected, 'dead letter')}</strong>{' '}
+          {to
+            ? `will become ${selected === 1 ? 'a new message' : 'new messages'} of ${to}.`
+            : 'will be delivered again, before newer messages of the same routing key.'}
+          {circuitOpen > 0 && ` ${many(circuitOpen, 'other stays behind its circuit', 'others stay behind their circuits')}.`}
+        </p>
       )}
-    </Response>
+      {!!preview?.circuits && (
+        <label>
+          <input type="checkbox" {...box('closeCircuits')} /> Close{' '}
+          {preview.circuits === 1 ? 'the circuit of the routing key' : `the ${many(preview.circuits, 'circuit')} of their routing keys`}
+          <br />
+          {closeCircuits && byClosing > 0 && (
+            <small>
+              {byClosing === 1
+                ? `Then the one ${to ? 'other ' : ''}dead letter that is still blocked returns to ${selection.queue}, whatever its reason.`
+                : `Then all ${many(byClosing, to ? 'other dead letter' : 'dead letter')} that are still blocked return to ${selection.queue}, in order, whatever their reason.`}
+            </small>
+          )}
+        </label>
+      )}
+      {closeCircuits && (
+        <Expiries
+          expired={expired}
+          next={preview?.nextExpiryAt}
+          wouldExpire={wouldExpire}
+          renew={box('renewTtl')}
+          letExpire={box('letExpire')}
+        />
+      )}
+      {!!preview?.overtaking && (
+        <label>
+          <input type="checkbox" {...box('overtake')} /> Let the selection overtake earlier dead letters
+        </label>
+      )}
+      {!to && !!preview?.skipped && (
+        <Note kind="warn">
+          This includes {many(preview.skipped, 'skipped dead letter')}. A key goes on without its skipped messages, so an old
+          message may overwrite what a newer one has done.
+        </Note>
+      )}
+    </>
   )
 }
 
@@ -175,57 +177,59 @@ export function Purge({ label, disabled, done, ...selection }: Props) {
       danger
       disabled={disabled}
       stoppable
-      run={async ({ progress, signal, shown }) => {
-        let purged = 0
-        const step = (soFar: Schemas['PurgeDeadLettersResult']) => {
-          purged = soFar.purged
-          progress(<Progress done={purged} all={totalOf(shown)} />)
-        }
-        try {
-          const request = { path: { name: queue }, body: selectionOf(selection, shown) }
-          const result = await call('post', '/v1/queues/{name}/dead-letters/purge', request, { signal, step })
-          done?.()
-          return resultOf(
-            <>
-              {many(purged, 'dead letter')} purged. <UndoLink queue={queue} messages={purged} />
-            </>,
-            result,
-          )
-        } catch (fault) {
-          throw interruption(fault as Refusal, signal, `${many(purged, 'dead letter')} were purged`, asBefore)
-        }
+      fields={selection}
+      preview={({ values }) =>
+        dryRun(purge, { path: { name: queue }, body: selectionOf(values) }, {
+          bound: ({ preview }) => selectionOf(values, preview?.countedAt),
+          moves: laterDeadLetters,
+        })
+      }
+      run={async ({ shown, ...run }) => {
+        const result = await inSteps(purge, shown.request, run, {
+          all: shown.purged,
+          done: ({ purged }) => purged,
+          words: (n) => `${many(n, 'dead letter was', 'dead letters were')} purged`,
+        })
+        done?.()
+        return resultOf(
+          queue,
+          <>
+            {many(result.purged, 'dead letter')} purged. <UndoLink queue={queue} event={result.event} />
+          </>,
+          result,
+        )
       }}
     >
-      <Purging of={selection} />
+      {({ preview }) => (
+        <>
+          <Response of={preview}>{(plan) => <Purging of={plan} />}</Response>
+          <OrderAfterRestore queue={queue} />
+        </>
+      )}
     </Command>
   )
 }
 
-function Purging({ of: selection }: { of: Selection }) {
-  const request = { path: { name: selection.queue }, body: selectionOf(selection) }
+function Purging({ of: { purged, preview } }: { of: Schemas['PurgeDeadLettersResult'] }) {
   return (
-    <Response of={useDryRun('/v1/queues/{name}/dead-letters/purge', request, recounts)}>
-      {({ purged, preview }) => (
-        <>
-          <Total of={purged} />
-          <p>
-            <Counted messages={purged} at={preview?.countedAt} /> will leave the queue. While the log keeps them, you can restore
-            them as new messages, on the queue's tab Purged.
-          </p>
-          {!!preview?.circuits && (
-            <Note kind="warn">
-              The purge does not close the circuits of their routing keys. The remaining messages of these keys are delivered
-              without them, after a successful probe or when you close the circuits.
-            </Note>
-          )}
-        </>
+    <>
+      <p>
+        <strong>{many(purged, 'dead letter')}</strong> will leave the queue. While the log keeps purged messages, you can restore
+        them as new messages, on the queue's tab Purged.
+      </p>
+      {!!preview?.circuits && (
+        <Note kind="warn">
+          The purge closes no circuit. The remaining messages of a blocked routing key are delivered without the purged ones, after
+          a successful probe or when you close its circuit.
+        </Note>
       )}
-    </Response>
+    </>
   )
 }
 
 /** What a command did, and which messages stay. */
 function resultOf(
+  queue: string,
   done: ComponentChildren,
   {
     circuitOpen = 0,
@@ -247,7 +251,7 @@ function resultOf(
       {expired > 0 && <p>{many(expired, 'held message')} expired instead, at the end of the TTL.</p>}
       {circuitOpen > 0 && (
         <p>
-          {many(circuitOpen, 'dead letter stays', 'dead letters stay')}, because the circuit of their routing key is not closed.
+          {many(circuitOpen, 'dead letter stays', 'dead letters stay')}, because the circuit of the routing key is not closed.
         </p>
       )}
       {queueFull > 0 && (
@@ -258,14 +262,14 @@ function resultOf(
       )}
       {kept > 0 && (
         <p>
-          {many(kept, 'dead letter stays', 'dead letters stay')}, because the queue that has forwarded them has kept them too.
-          Recover them there.
+          {many(kept, 'dead letter stays', 'dead letters stay')}, because the forwarding queue has kept its own copy.
+          Use Recover there.
         </p>
       )}
       {others > 0 && (
         <p>
-          {many(others, 'dead letter stays', 'dead letters stay')}, because no link leads on from the target, or another
-          transaction holds them. Try again.
+          {many(others, 'dead letter stays', 'dead letters stay')}, because no link leads on from the target, or because of
+          another transaction's lock. Try again.
         </p>
       )}
       {failed.length > 0 && (
@@ -273,7 +277,7 @@ function resultOf(
           {failed.map(({ id, detail }) => (
             <tr key={id}>
               <td>
-                <MessageLink id={id} />
+                <MessageLink id={id} channel={queue} />
               </td>
               <td>{detail}</td>
             </tr>

@@ -1,7 +1,7 @@
 import { call, type Schemas } from '../api'
 import { someChannel, useRights } from '../rights'
 import { Command, Field, withWarning } from '../ui/command'
-import { changesFor, fieldsOf, Plan, PolicyFields, patchOf } from '../ui/policy'
+import { changesFor, fieldsOf, Plan, PolicyFields, patchOf, planOf } from '../ui/policy'
 import { ChannelLink } from '../ui/value'
 
 const kinds: Record<string, Schemas['ChannelSpec']> = {
@@ -27,6 +27,9 @@ export function Declare() {
       allowed={may('configure', someChannel)}
       label="Declare a channel"
       fields={{ ...fieldsOf(), name: '', kind: Object.keys(kinds)[0] } as Record<string, string>}
+      preview={({ values: { name, kind = '' }, changes }) =>
+        name ? planOf([name, kind, changes], async () => ({ channels: { [name]: specOf(kind, changes) } })) : undefined
+      }
       run={async ({ values: { name = '', kind = '' }, changes }) => {
         const { warning } = await call('put', '/v1/channels/{name}', { path: { name }, body: specOf(kind, changes) })
         return withWarning(
@@ -37,7 +40,7 @@ export function Declare() {
         )
       }}
     >
-      {({ values: { name, kind = '' }, changes, field }) => (
+      {({ values: { name, kind = '' }, preview, field }) => (
         <>
           <Field name="Name" hint="Permissions can name channels by the words between dots: orders.new.">
             <input {...field('name')} required autocomplete="off" />
@@ -53,7 +56,7 @@ export function Declare() {
             <summary>Settings</summary>
             <PolicyFields of={{ kind: kinds[kind]?.kind, mode: kinds[kind]?.mode }} field={field} />
           </details>
-          {name && <Plan creates of={{ channels: { [name]: specOf(kind, changes) } }} />}
+          {name && <Plan creates of={preview} />}
         </>
       )}
     </Command>

@@ -8,7 +8,7 @@ import { Command, Field } from '../ui/command'
 import type { Form } from '../ui/form'
 import { describeMatch } from '../ui/match'
 import { Response, Section } from '../ui/page'
-import { Plan } from '../ui/policy'
+import { Plan, planOf } from '../ui/policy'
 import { Table } from '../ui/table'
 import { ChannelLink } from '../ui/value'
 
@@ -88,12 +88,18 @@ function Change({ of: link }: { of: Schemas['Link'] }) {
       load={load}
       fields={(current) => current}
       edits
+      preview={({ changes }) =>
+        planOf(changes, async (signal) => {
+          const changed = { ...(await load(signal)), ...changes }
+          return { links: [{ source, target, match, ...changed, rewriteKey: changed.rewriteKey ?? undefined }] }
+        })
+      }
       run={async ({ changes }) => {
         await call('patch', '/v1/links/{id}', { path, body: changes })
         return 'The link has changed.'
       }}
     >
-      {({ values: { enabled, rewriteKey }, changes, set }) => (
+      {({ values: { enabled, rewriteKey }, preview, set }) => (
         <>
           <Field name="State" hint="A disabled link copies no messages.">
             <select value={String(enabled)} onChange={(e) => set({ enabled: e.currentTarget.value === 'true' })}>
@@ -102,13 +108,7 @@ function Change({ of: link }: { of: Schemas['Link'] }) {
             </select>
           </Field>
           <RewriteKey value={rewriteKey} onChange={(rewriteKey) => set({ rewriteKey })} />
-          <Plan
-            of={changes}
-            applied={async (signal) => {
-              const changed = { ...(await load(signal)), ...changes }
-              return { links: [{ source, target, match, ...changed, rewriteKey: changed.rewriteKey ?? undefined }] }
-            }}
-          />
+          <Plan of={preview} />
         </>
       )}
     </Command>
@@ -171,6 +171,9 @@ const matches = {
 
 const newLink = { from: '', to: '', type: 'all', pattern: '', mode: 'all', headers: '', rewriteKey: null as string | null }
 
+const typeOf = ({ type }: typeof newLink, exchange?: keyof typeof fixed) =>
+  (exchange && type !== 'unmatched' ? fixed[exchange] : type) as keyof typeof matches
+
 function specOf({ from, to, pattern, mode, headers, rewriteKey }: typeof newLink, type: keyof typeof matches) {
   const match = {
     type,
@@ -188,12 +191,26 @@ function Declare({ of: name }: { of: string }) {
       allowed={may('configure', name)}
       label="Declare a link"
       fields={{ ...newLink, from: name }}
+      preview={({ values }) =>
+        values.from && values.to
+          ? planOf(values, async (signal) => {
+              // The plan reports a source that is missing.
+              const source = await call('get', '/v1/channels/{name}', { path: { name: values.from } }, { signal }).catch(() => {})
+              return { links: [specOf(values, typeOf(values, source?.type))] }
+            })
+          : undefined
+      }
       run={async ({ values, shown }) => {
-        await call('put', '/v1/links', { body: specOf(values, shown.get('type') as keyof typeof matches) })
+        await call('put', '/v1/links', { body: shown.configuration.links?.[0] as ReturnType<typeof specOf> })
         return `${values.to} gets copies of the messages of ${values.from} from now on.`
       }}
     >
-      {(form) => <LinkFields {...form} />}
+      {(form) => (
+        <>
+          <LinkFields {...form} />
+          {form.values.from && form.values.to && <Plan creates of={form.preview} />}
+        </>
+      )}
     </Command>
   )
 }
@@ -201,7 +218,7 @@ function Declare({ of: name }: { of: string }) {
 function LinkFields({ values, set, field }: Form<typeof newLink>) {
   const source = useGet('/v1/channels/{name}', { path: { name: values.from } }, { enabled: values.from !== '' })
   const exchange = source.data?.type
-  const type = (exchange && values.type !== 'unmatched' ? fixed[exchange] : values.type) as keyof typeof matches
+  const type = typeOf(values, exchange)
   return (
     <>
       <p>A link copies messages from one channel to another, as part of their publish.</p>
@@ -213,7 +230,7 @@ function LinkFields({ values, set, field }: Form<typeof newLink>) {
           <input {...field('to')} required />
         </Field>
         <Field name="Messages">
-          <select name="type" {...field('type')} value={type}>
+          <select {...field('type')} value={type}>
             {Object.entries(matches)
               .filter(([match]) => !exchange || match === fixed[exchange] || match === 'unmatched')
               .map(([match, text]) => (
@@ -248,7 +265,6 @@ function LinkFields({ values, set, field }: Form<typeof newLink>) {
         )}
         <RewriteKey value={values.rewriteKey} onChange={(rewriteKey) => set({ rewriteKey })} />
       </div>
-      {values.from && values.to && <Plan creates of={{ links: [specOf(values, type)] }} />}
     </>
   )
 }

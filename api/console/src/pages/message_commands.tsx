@@ -3,7 +3,7 @@ import { address, call, type Schemas } from '../api'
 import { moment } from '../format'
 import { useRights } from '../rights'
 import { Command, Field } from '../ui/command'
-import { Overtaken } from '../ui/dialog'
+import { whyUnsettled } from '../ui/outcome'
 import { Note } from '../ui/page'
 import { Purge, Recover } from './dead_letter_commands'
 import { Correct } from './message_correct'
@@ -175,7 +175,7 @@ function CancelRunning({ of, over }: Props) {
 const outcomes = {
   release: 'It goes back to the queue',
   snooze: 'It is snoozed: a consumer gets it later',
-  ack: 'It is done: ack it',
+  ack: 'It is acked, as if it were processed',
   deadLetter: 'It becomes a dead letter',
 }
 
@@ -190,21 +190,22 @@ function TakeAway({ of, over }: Props) {
       title={`Take message ${of.messageId} away from ${of.owner || 'its consumer'}`}
       load={loadOf(of)}
       fields={{ outcome: 'release' as keyof typeof outcomes, reason: '', delay: '1m' }}
+      overtaken={({ current }) => current.state !== 'inFlight' || current.owner !== of.owner}
       run={async ({ current, values: { outcome, reason, delay } }) => {
         const path = { name: of.channel }
         const receipts = [`${current.delivery}:${of.messageId}`]
-        const { failed } =
+        const result =
           outcome === 'deadLetter'
             ? await call('post', '/v1/queues/{name}/nack', { path, body: { receipts, action: outcome, reason } })
             : outcome === 'snooze'
               ? await call('post', '/v1/queues/{name}/release', { path, body: { receipts, delay } })
               : await call('post', `/v1/queues/{name}/${outcome}`, { path, body: { receipts } })
-        return failed[0] ? <Note kind="warn">Nothing has changed: {failed[0].detail}</Note> : `${outcomes[outcome]}.`
+        const why = whyUnsettled(result)
+        return why ? <Note kind="warn">{why}</Note> : `${outcomes[outcome]}.`
       }}
     >
-      {({ current, values: { outcome }, field }) => (
+      {({ values: { outcome }, field }) => (
         <>
-          {(current.state !== 'inFlight' || current.owner !== of.owner) && <Overtaken />}
           <p>
             The consumer cannot settle the message any more. It may have done the work already, or still do it: look at it first
             if it must not happen twice.

@@ -1,4 +1,4 @@
-import { call, type Schemas } from '../api'
+import { call, type Refusal, type Schemas } from '../api'
 import { count, many, moment } from '../format'
 import { useGet } from '../live'
 import { useRights } from '../rights'
@@ -7,7 +7,7 @@ import { Copy } from '../ui/copy'
 import { Note, Response } from '../ui/page'
 import { Beginning } from '../ui/payload'
 import { Place, Trimmed } from '../ui/place'
-import { usePlan } from '../ui/preview'
+import type { Preview, Previewed } from '../ui/preview'
 import { Table } from '../ui/table'
 
 type Point = Schemas['Point']
@@ -23,6 +23,37 @@ const canKeepAhead = (point: Point, from: string) => from === 'earliest' && !!po
 const startOf = (point: Point, { from, keepAhead }: { from: string; keepAhead: boolean }): Schemas['PointStart'] =>
   keepAhead && canKeepAhead(point, from) ? { from, keepAhead } : { from, epoch: point.epoch }
 
+/** A plan, and the request that carries it out. */
+type Planned = Schemas['ResetPlan'] & { body: Schemas['PointStart'] }
+
+/** The end of the stream and the readers move on. So a reset goes to the offset that was shown, and back only if that was shown. */
+function planOf(point: Point, to: Schemas['PointStart']): Preview<Planned> {
+  const path = { name: point.stream, point: point.point }
+  const furthest = Math.max(point.next, ...(point.partitions ?? []).map(({ next }) => next))
+  return {
+    key: to,
+    ask: async (signal, earlier) => {
+      const plan = (body: Schemas['PointStart']) =>
+        call('post', '/v1/streams/{name}/points/{point}/reset/plan', { path, body }, { signal })
+      try {
+        if (earlier) {
+          return { ...(await plan(earlier.body)), body: earlier.body }
+        }
+      } catch (fault) {
+        if ((fault as Refusal).code !== 'point_moved') {
+          throw fault
+        }
+      }
+      // This is the first plan, or some partitions have passed the offset of the earlier one.
+      const first = await plan(to)
+      const forwardOnly = to.from === 'latest' || (first.again === 0 && first.next >= furthest)
+      return { ...first, body: to.from === 'earliest' ? to : { ...to, from: String(first.next), forwardOnly } }
+    },
+    outgrows: (now, shown) => now.missed > shown.missed || (now.again > 0 && shown.again === 0),
+    moves: 'Running readers change the counts until you confirm, unless you pause the point.',
+  }
+}
+
 export function Reset({ point }: { point: Point }) {
   const may = useRights()
   const path = { name: point.stream, point: point.point }
@@ -33,14 +64,15 @@ export function Reset({ point }: { point: Point }) {
       title={`Move ${point.point}`}
       load={(signal) => call('get', '/v1/streams/{name}/points/{point}', { path }, { signal })}
       fields={{ from: 'earliest', keepAhead: true }}
-      run={async ({ current, values, shown }) => {
-        const body = { ...startOf(current, values), from: String(shown.get('offset') ?? values.from) }
+      preview={({ current, values }) => (values.from ? planOf(current, startOf(current, values)) : undefined)}
+      once={({ shown }) => !shown.body.forwardOnly}
+      run={async ({ shown: { body } }) => {
         const moved = await call('post', '/v1/streams/{name}/points/{point}/reset', { path, body })
         const result = `The point is at offset ${count(moved.next)} now. ${many(moved.lag, 'message waits', 'messages wait')} for its readers.`
         return withWarning(result, [moved.warning, moved.paused && stillPaused].filter(Boolean).join(' '))
       }}
     >
-      {({ current, values, set, box }) => (
+      {({ current, values, preview, set, box }) => (
         <>
           <Place name="To" value={values.from} onChange={(from) => set({ from })} />
           {canKeepAhead(current, values.from) && (
@@ -48,7 +80,7 @@ export function Reset({ point }: { point: Point }) {
               <input type="checkbox" {...box('keepAhead')} /> Move only the partitions that retention has overtaken
             </label>
           )}
-          {values.from && <Plan point={current} to={startOf(current, values)} />}
+          {values.from && <Plan of={preview} point={current} from={values.from} />}
         </>
       )}
     </Command>
@@ -56,15 +88,13 @@ export function Reset({ point }: { point: Point }) {
 }
 
 /** Says what the readers would get again or miss, and which messages come next. */
-function Plan({ point, to }: { point: Point; to: Schemas['PointStart'] }) {
-  const path = { name: point.stream, point: point.point }
-  const plan = usePlan('/v1/streams/{name}/points/{point}/reset/plan', { path, body: to })
+function Plan({ of: plan, point, from }: { of: Previewed<Planned>; point: Point; from: string }) {
   const stream = useGet('/v1/channels/{name}', { path: { name: point.stream } }).data?.stream
   return (
     <Response of={plan}>
-      {({ next, again, missed, exact, messages }) => (
+      {({ next, again, missed, exact, messages, body }) => (
         <>
-          <Trimmed stream={stream} from={to.from} />
+          <Trimmed stream={stream} from={from} />
           {!!point.lost && (
             <p>The reset lets the readers go on, without the {many(point.lost, 'message')} that they have lost.</p>
           )}
@@ -72,10 +102,9 @@ function Plan({ point, to }: { point: Point; to: Schemas['PointStart'] }) {
           {missed > 0 && <p>{`The readers miss ${exact ? '' : 'up to '}${many(missed, 'message')}.`}</p>}
           {again + missed === 0 && !point.lost && <p>The readers get no message again, and miss none.</p>}
           {again > 0 && <Rewind of={point} />}
-          {/* The end of the stream moves on, so a reset goes to the offset that was shown. */}
-          {to.from !== 'earliest' && <input type="hidden" name="offset" value={next} />}
+          {body.forwardOnly && <p>The point goes to offset {count(Number(body.from))}, unless its readers have passed that by then.</p>}
           <NextMessages of={messages} empty={`No message for the readers closely follows offset ${count(next)}.`} />
-          {!to.keepAhead && <p>{disconnected(point)}</p>}
+          {!body.keepAhead && <p>{disconnected(point)}</p>}
         </>
       )}
     </Response>

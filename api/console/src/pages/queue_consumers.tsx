@@ -133,7 +133,7 @@ function Relieve({ of, verb }: { of: Consumer; verb: 'release' | 'disconnect' })
         <>
           <p>
             It holds {many((chosen ? connections.find(({ client }) => client === chosen) : of)?.inFlight ?? 0, 'message')} now.
-            They go back to the queue, and the attempts do not count. A handler that cannot be cancelled may still finish its
+            All that it holds when you confirm go back to the queue, and the attempts do not count. A handler that cannot be cancelled may still finish its
             message.
           </p>
           <p>

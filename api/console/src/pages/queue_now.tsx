@@ -10,11 +10,13 @@ import { Empty } from '../ui/listing'
 import { Note, Response, Section } from '../ui/page'
 import { SpanChoice, useTime } from '../ui/past'
 import { Pause } from '../ui/pause'
-import { useDryRun } from '../ui/preview'
+import { dryRun, type Previewed } from '../ui/preview'
+import { inSteps } from '../ui/progress'
 import { Table } from '../ui/table'
 import { Ago, Card, channelPath, KeyName, MessageLink, UndoLink, Why } from '../ui/value'
 import { Circuits } from './circuits'
 import { Consumers } from './queue_consumers'
+import { OrderAfterRestore } from './restore'
 import { ReturnAll, useHoldsFailures } from './return'
 
 const loadOf = (name: string) => (signal: AbortSignal) => call('get', '/v1/channels/{name}', { path: { name } }, { signal })
@@ -139,6 +141,8 @@ function difference(then: number, now: number): string {
   return change === 0 ? 'the same now' : `now ${brief(now)} (${change > 0 ? '+' : '−'}${brief(Math.abs(change))})`
 }
 
+const retry = '/v1/queues/{name}/retry'
+
 function RetryNow({ of: { name, counts } }: { of: Schemas['Channel'] }) {
   const may = useRights()
   return (
@@ -150,10 +154,18 @@ function RetryNow({ of: { name, counts } }: { of: Schemas['Channel'] }) {
       stoppable
       load={loadOf(name)}
       fields={{ routingKey: '' }}
-      run={async ({ values, progress, signal }) => {
-        const body = { routingKey: values.routingKey || undefined }
-        const step = (soFar: { retried: number }) => progress(`${many(soFar.retried, 'message')} so far`)
-        const { retried } = await call('post', '/v1/queues/{name}/retry', { path: { name }, body }, { signal, step })
+      preview={({ values: { routingKey } }) =>
+        dryRun(retry, { path: { name }, body: { routingKey: routingKey || undefined } }, {
+          bound: ({ countedAt }) => ({ failedBefore: countedAt }),
+          moves: 'Messages that fail after its first count keep their backoff.',
+        })
+      }
+      run={async ({ shown, ...run }) => {
+        const { retried } = await inSteps(retry, shown.request, run, {
+          all: shown.retried,
+          done: (soFar) => soFar.retried,
+          words: (n) => `${many(n, 'message was', 'messages were')} made due`,
+        })
         return retried > 0 ? (
           `${many(retried, 'message is', 'messages are')} due now.`
         ) : (
@@ -161,9 +173,9 @@ function RetryNow({ of: { name, counts } }: { of: Schemas['Channel'] }) {
         )
       }}
     >
-      {({ current: { policy }, values, field }) => (
+      {({ current: { policy }, preview, field }) => (
         <>
-          <Retrying queue={name} routingKey={values.routingKey} />
+          <Retrying of={preview} />
           <p>The messages keep their count of attempts, so fix the cause first: another failure uses up one more.</p>
           {policy?.paused && <Note kind="warn">The queue is paused, and delivers nothing until you resume it.</Note>}
           <Field name="Routing key" hint="Leave it empty to retry the messages of all keys.">
@@ -175,10 +187,9 @@ function RetryNow({ of: { name, counts } }: { of: Schemas['Channel'] }) {
   )
 }
 
-function Retrying({ queue, routingKey }: { queue: string; routingKey: string }) {
-  const body = { routingKey: routingKey || undefined }
+function Retrying({ of: preview }: { of: Previewed<Schemas['RetryNowResult']> }) {
   return (
-    <Response of={useDryRun('/v1/queues/{name}/retry', { path: { name: queue }, body })}>
+    <Response of={preview}>
       {({ retried }) => (
         <p>
           <strong>{many(retried, 'message waits', 'messages wait')}</strong> for a retry. This ends the backoff. Delayed and
@@ -187,6 +198,15 @@ function Retrying({ queue, routingKey }: { queue: string; routingKey: string }) 
       )}
     </Response>
   )
+}
+
+/** Bounds a purge or a cancellation. Old messages can still join it: those in flight, and dead letters that somebody recovers. */
+function removal<R extends { toId?: number; inFlight?: number }>(removed: (plan: R) => number) {
+  return {
+    bound: ({ toId }: R) => ({ toId }),
+    outgrows: (now: R, shown: R) => removed(now) > removed(shown) + (shown.inFlight ?? 0),
+    moves: 'Messages that arrive after its first count stay. One in flight is removed if it returns to the queue before you confirm.',
+  }
 }
 
 function CancelKey({ queue }: { queue: string }) {
@@ -198,15 +218,17 @@ function CancelKey({ queue }: { queue: string }) {
       title={`Cancel messages in ${queue}`}
       danger
       fields={{ routingKey: '' }}
-      run={async ({ values: { routingKey } }) => {
-        const { cancelled, warning } = await call('post', '/v1/queues/{name}/cancel', {
-          path: { name: queue },
-          body: { routingKey },
-        })
+      preview={({ values: { routingKey } }) =>
+        routingKey
+          ? dryRun('/v1/queues/{name}/cancel', { path: { name: queue }, body: { routingKey } }, removal((plan: Schemas['CancelResult']) => plan.cancelled))
+          : undefined
+      }
+      run={async ({ shown }) => {
+        const { cancelled, warning, event } = await call('post', '/v1/queues/{name}/cancel', shown.request)
         return cancelled > 0 || warning ? (
           withWarning(
             <>
-              {many(cancelled, 'message')} left the queue. <UndoLink queue={queue} reason="cancelled" messages={cancelled} />
+              {many(cancelled, 'message')} left the queue. <UndoLink queue={queue} reason="cancelled" event={event} />
             </>,
             warning,
           )
@@ -215,7 +237,7 @@ function CancelKey({ queue }: { queue: string }) {
         )
       }}
     >
-      {({ values: { routingKey }, field }) => (
+      {({ values: { routingKey }, preview, field }) => (
         <>
           <p>
             This removes the ready and delayed messages of one key, and those that its circuit holds. The log keeps them. Messages
@@ -224,7 +246,8 @@ function CancelKey({ queue }: { queue: string }) {
           <Field name="Routing key">
             <input {...field('routingKey')} required />
           </Field>
-          {routingKey && <Waiting queue={queue} routingKey={routingKey} />}
+          {routingKey && <Waiting of={preview} />}
+<OrderAfterRestore queue={queue} />
         </>
       )}
     </Command>
@@ -232,9 +255,9 @@ function CancelKey({ queue }: { queue: string }) {
 }
 
 /** Counts the ready, delayed and held messages of a key. */
-function Waiting({ queue, routingKey }: { queue: string; routingKey: string }) {
+function Waiting({ of: preview }: { of: Previewed<Schemas['CancelResult']> }) {
   return (
-    <Response of={useDryRun('/v1/queues/{name}/cancel', { path: { name: queue }, body: { routingKey } })}>
+    <Response of={preview}>
       {({ cancelled, held = 0, inFlight = 0 }) => (
         <p>
           This key has {many(cancelled - held, 'waiting message')} now{held > 0 && `, and its circuit holds ${count(held)}`}.
@@ -254,25 +277,26 @@ function Purge({ of: { name, counts } }: { of: Schemas['Channel'] }) {
       title={`Purge ${name}`}
       danger
       disabled={!counts?.ready && !counts?.delayed && !counts?.openCircuits}
-      run={async () => {
-        const { purged, warning } = await call('post', '/v1/queues/{name}/purge', { path: { name }, body: {} })
+      preview={() => dryRun('/v1/queues/{name}/purge', { path: { name } }, removal((plan: Schemas['PurgeResult']) => plan.purged))}
+      run={async ({ shown }) => {
+        const { purged, warning, event } = await call('post', '/v1/queues/{name}/purge', shown.request)
         return withWarning(
           <>
             {many(purged, 'message')} left the queue. The log keeps {purged === 1 ? 'it' : 'them'}.{' '}
-            <UndoLink queue={name} messages={purged} />
+            <UndoLink queue={name} event={event} />
           </>,
           warning,
         )
       }}
     >
-      <Purging queue={name} />
+      {({ preview }) => (<><Purging of={preview} /><OrderAfterRestore queue={name} /></>)}
     </Command>
   )
 }
 
-function Purging({ queue }: { queue: string }) {
+function Purging({ of: preview }: { of: Previewed<Schemas['PurgeResult']> }) {
   return (
-    <Response of={useDryRun('/v1/queues/{name}/purge', { path: { name: queue } })}>
+    <Response of={preview}>
       {({ purged, held = 0, inFlight = 0 }) => (
         <>
           <p>

@@ -63,8 +63,8 @@ export default function QueuePurged({ channel: { name } }: { channel: Schemas['C
   })
   const rows = purgesOf(purges.data?.events ?? [])
   const { selected: chosen, box, bar, select, clear } = useSelection(purges, rows, ([first]) => first.position)
-  // The link Undo says how many messages its command has removed. The latest such purge is that one.
-  const undone = rows.find((purge) => messagesIn(purge) === Number(filter.undo))
+  // The link Undo names an event of its command.
+  const undone = rows.find((purge) => purge.some(({ position }) => position === Number(filter.undo)))
   useEffect(() => select(undone ? [undone] : []), [undone?.[0].position])
   const selected = chosen.flat()
   const messages = messagesIn(selected)

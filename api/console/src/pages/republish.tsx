@@ -7,9 +7,11 @@ import { bytes, count, many, moment } from '../format'
 import { useGet } from '../live'
 import { someChannel, useRights } from '../rights'
 import { Command, withWarning } from '../ui/command'
+import type { Run } from '../ui/dialog'
 import { Filter, Filters } from '../ui/filters'
-import { useOutdated } from '../ui/outdated'
 import { Note, Page, Response, Section } from '../ui/page'
+import type { Preview } from '../ui/preview'
+import { inSteps } from '../ui/progress'
 import { Table } from '../ui/table'
 import { Ago, ChannelLink, KeyName, MessageLink } from '../ui/value'
 
@@ -39,7 +41,7 @@ export default function Republish() {
     newer: keepsOrder ? newerChoices.find((choice) => choice === newer) : undefined,
   }
   const [times, setTimes] = useState(0) // incremented to renew the preview of the same request
-  const plan = source && target && channel.isFetched && <Plan of={{ source, target, ...request }} times={times} />
+  const plan = source && target && channel.isFetched && <Plan key={`${query} ${times}`} of={{ source, target, ...request }} times={times} />
   return (
     <Page
       title="Republish"
@@ -102,6 +104,7 @@ function Plan({ of: body, times }: { of: Schemas['RepublishRequest']; times: num
     staleTime: Number.POSITIVE_INFINITY,
     gcTime: 0,
   })
+  const [begun, setBegun] = useState<number>() // the ID of the republish that this plan has started, until that finishes
   return (
     <Response of={plan}>
       {(shown) => (
@@ -113,21 +116,57 @@ function Plan({ of: body, times }: { of: Schemas['RepublishRequest']; times: num
               label={shown.again ? 'Start the recall' : 'Start the republish'}
               disabled={lacksChoice(shown)}
               over={shown.messages === 0}
-              run={async ({ progress }) => {
-                const previewed = { ...body, to: shown.to } // not what came after the preview
-                return resultOf(await call('post', '/v1/republishes', { body: previewed }, countIn(progress)))
+              stoppable
+              preview={() => previewOf(body, shown, !!begun)}
+              once={() => !begun}
+              run={async ({ shown: { to, messages: all }, ...run }) => {
+                const done = (soFar: Schemas['Republish']) => {
+                  setBegun(soFar.id)
+                  return soFar.messages
+                }
+                const result = await (begun
+                  ? resume(begun, run, all)
+                  : inSteps('/v1/republishes', { body: { ...body, to } }, run, { ...steps, all, done }))
+                setBegun(undefined)
+                return resultOf(result)
               }}
             >
-              <Confirmation of={shown} renewing={plan.isFetching || plan.isError} />
+              {({ preview }) => (
+                <>
+                  <Response of={preview}>{(plan) => <Confirmation of={plan} />}</Response>
+                  {begun && <p>It has begun. If it is interrupted, this dialog continues it, and repeats no message.</p>}
+                </>
+              )}
             </Command>
           </Note>
           <Warnings of={shown} />
-          {shown.preview && shown.messages > 0 && <Preview of={shown.preview} total={shown.messages} />}
+          {shown.preview && shown.messages > 0 && <Selection of={shown.preview} total={shown.messages} />}
         </>
       )}
     </Response>
   )
 }
+
+/** Keeps the range of a plan. A recall can still grow within it, as it leaves out the messages that wait in its target. */
+function previewOf(body: Schemas['RepublishRequest'], first: Schemas['Republish'], begun: boolean): Preview<Schemas['Republish']> {
+  const canGrow = !!first.waiting && !begun
+  return {
+    key: body,
+    ask: async (signal, earlier) =>
+      earlier && canGrow
+        ? call('post', '/v1/republishes', { body: { ...body, to: earlier.to, dryRun: true, limit: listed } }, { signal })
+        : (earlier ?? first),
+    outgrows: (now, shown) => (now.waiting ?? 0) < (shown.waiting ?? 0),
+  }
+}
+
+const steps = {
+  done: ({ messages }: Schemas['Republish']) => messages,
+  words: (n: number) => `${many(n, 'message was', 'messages were')} republished`,
+}
+
+const resume = (id: number | undefined, run: Pick<Run<object>, 'progress' | 'signal'>, all?: number) =>
+  inSteps('/v1/republishes/{id}/resume', { path: { id: id as number } }, run, { ...steps, all })
 
 /** Reports whether copies overtake newer messages of their FIFO keys, although nobody has chosen that. */
 const lacksChoice = ({ newer, newerMessages }: Schemas['Republish']) => !!newerMessages && !newer
@@ -165,11 +204,6 @@ function leftOut({ target, waiting, superseded, recalled, skipRecalled, gone, un
     [unroutable, 'no link matches'],
   ]
   return reasons.flatMap(([n, reason]) => (n ? `${count(n)} left out: ${reason}.` : []))
-}
-
-/** The options of a call that shows how many messages it has republished so far. */
-function countIn(progress: (text: string) => void) {
-  return { step: (soFar: Schemas['Republish']) => progress(`${many(soFar.messages, 'message')} republished so far…`) }
 }
 
 function resultOf(done: Schemas['Republish']): ComponentChildren {
@@ -216,8 +250,7 @@ const whenFull = {
   reject: 'It goes over its limit, and rejects publishes until its consumers have made room.',
 }
 
-function Confirmation({ of, renewing }: { of: Schemas['Republish']; renewing: boolean }) {
-  useOutdated(renewing)
+function Confirmation({ of }: { of: Schemas['Republish'] }) {
   const others = of.preview?.destinations.filter(({ channel, copies }) => channel !== of.target && copies > 0) ?? []
   return (
     <>
@@ -239,7 +272,7 @@ function Confirmation({ of, renewing }: { of: Schemas['Republish']; renewing: bo
 const hidden = 'channels that you may not read'
 
 /** Where a recall's copies go, the first messages that it selects, and what all of them have caused. */
-function Preview({ of: { destinations, messages, effects, behind }, total }: { of: Schemas['RecallPreview']; total: number }) {
+function Selection({ of: { destinations, messages, effects, behind }, total }: { of: Schemas['RecallPreview']; total: number }) {
   return (
     <>
       <Table label="Destinations" head={['Copies go to', '#Copies', '#Linked copies left out', 'Room']} empty="">
@@ -308,7 +341,7 @@ function List() {
                   <ChannelLink name={r.target} />
                 </td>
                 <td class="number">{count(r.messages)}</td>
-                <td>{r.finished ? 'finished' : <progress value={r.done} aria-label={`${Math.round(r.done * 100)} %`} />}</td>
+                <td>{r.finished ? 'finished' : r.stalled ? (<>stopped or waiting <small>last progress <Ago at={r.changedAt} /></small></>) : 'running'}</td>
                 <td>
                   <Ago at={r.startedAt} />
                 </td>
@@ -318,13 +351,11 @@ function List() {
                       allowed={may('recover', r.source) && (r.source === r.target || may('publish', r.target))}
                       label="Resume"
                       title={`Resume the republish of ${r.source}`}
-                      run={async ({ progress }) => {
-                        const path = { id: r.id as number }
-                        return resultOf(await call('post', '/v1/republishes/{id}/resume', { path }, countIn(progress)))
-                      }}
+                      stoppable
+                      run={async (run) => resultOf(await resume(r.id, run))}
                     >
                       <p>
-                        It goes on where it stopped. No message is missed or repeated. If it still runs elsewhere, that run stops.
+                        It goes on where it stopped. No message is missed or repeated. If it still runs elsewhere, that run stops, and you can stop this one here.
                       </p>
                     </Command>
                   )}

@@ -1,21 +1,20 @@
-import { call, type Refusal, type Schemas } from '../api'
+import type { Schemas } from '../api'
 import { count, many } from '../format'
+import { useGet } from '../live'
 import { useRights } from '../rights'
-import { Command, interruption } from '../ui/command'
+import { Command } from '../ui/command'
 import type { Form } from '../ui/form'
+import { useOutdated } from '../ui/outdated'
 import { Note, Response } from '../ui/page'
-import { useDryRun } from '../ui/preview'
-import { Progress, Total, totalOf } from '../ui/progress'
+import { dryRun } from '../ui/preview'
+import { inSteps } from '../ui/progress'
 import { ChannelLink } from '../ui/value'
 
 type Result = Schemas['RestoreResult']
 
-interface Removed {
+interface RestoreProps {
   queue: string
   of: Pick<Schemas['RestoreRequest'], 'events' | 'ids'>
-}
-
-interface RestoreProps extends Removed {
   label: string
   disabled?: boolean
   over?: boolean
@@ -33,39 +32,38 @@ export function Restore({ queue, of, done, ...button }: RestoreProps) {
       allowed={may('recover', queue) && may('read', queue)}
       title={`Restore messages of ${queue}`}
       stoppable
-      fields={{ repeat: false }}
-      run={async ({ values: { repeat }, progress, signal, shown }) => {
-        let restored = 0
-        const step = (soFar: Result) => {
-          restored = soFar.restored
-          progress(<Progress done={restored} all={totalOf(shown)} />)
+      fields={{ ...of, repeat: false }}
+      preview={({ values }) =>
+        dryRun(route, { path: { name: queue }, body: values }, {
+          bound: () => ({}), // the events or IDs are one
+          outgrows: (now, shown) => now.restored > shown.restored,
+          label: values.events && (({ restored }) => `Restore ${many(restored, 'message')}`),
+        })
+      }
+      once={({ values }) => values.repeat}
+      run={async ({ values: { repeat }, shown, ...run }) => {
+        const result = await inSteps(route, shown.request, run, {
+          all: shown.restored,
+          done: ({ restored }) => restored,
+          words: (n) => `${many(n, 'message was', 'messages were')} restored`,
+        })
+        if (result.queueFull === 0) {
+          done?.()
         }
-        try {
-          const result = await call('post', route, { path: { name: queue }, body: { ...of, repeat } }, { signal, step })
-          if (result.queueFull === 0) {
-            done?.()
-          }
-          return (
-            <Note kind={result.circuitOpen + result.gone + result.queueFull > 0 ? 'warn' : 'good'}>
-              <p>
-                {many(restored, 'message')} restored to <ChannelLink name={queue} />.
-              </p>
-              <Others of={result} repeat={repeat} />
-            </Note>
-          )
-        } catch (fault) {
-          throw interruption(
-            fault as Refusal,
-            signal,
-            `${many(restored, 'message was', 'messages were')} restored`,
-            'still purged',
-          )
-        }
+        return (
+          <Note kind={result.circuitOpen + result.gone + result.queueFull > 0 ? 'warn' : 'good'}>
+            <p>
+              {many(result.restored, 'message')} restored to <ChannelLink name={queue} />.
+            </p>
+            <Others of={result} repeat={repeat} />
+          </Note>
+        )
       }}
     >
-      {(form) => (
+      {({ preview, box }) => (
         <>
-          <Preview queue={queue} of={of} form={form} />
+          <Response of={preview}>{(plan) => <Plan of={plan} repeat={box('repeat')} />}</Response>
+          <OrderAfterRestore queue={queue} />
           <p>
             They come back as new messages at the end of the queue, and linked channels get no copies. A message that is not due
             yet keeps its due time and its expiry. Any other is due at once, and has the queue's TTL, if any, instead of its own.
@@ -81,25 +79,31 @@ const whenFull = {
   reject: 'They take the queue over its limit, so it rejects publishes until its consumers have made room.',
 }
 
-function Preview({ queue, of, form: { values, box } }: Removed & { form: Form<{ repeat: boolean }> }) {
+function Plan({ of: plan, repeat }: { of: Result; repeat: ReturnType<Form<object>['box']> }) {
+  useOutdated(plan.restored === 0)
   return (
-    <Response of={useDryRun(route, { path: { name: queue }, body: { ...of, ...values } })}>
-      {(plan) => (
-        <>
-          <Total of={plan.restored} />
-          <p>
-            <strong>{many(plan.restored, 'message')}</strong> will be restored{plan.full === 'wait' && ' at most'}.
-          </p>
-          <Others of={plan} repeat={values.repeat} />
-          {plan.full && <Note kind="warn">{whenFull[plan.full]}</Note>}
-          {plan.restoredBefore > 0 && (
-            <label>
-              <input type="checkbox" {...box('repeat')} /> Restore those once more, although consumers may then get them twice
-            </label>
-          )}
-        </>
+    <>
+      <p>
+        <strong>{many(plan.restored, 'message')}</strong> will be restored{plan.full === 'wait' && ' at most'}.
+      </p>
+      <Others of={plan} repeat={repeat.checked} />
+      {plan.full && <Note kind="warn">{whenFull[plan.full]}</Note>}
+      {plan.restoredBefore > 0 && (
+        <label>
+          <input type="checkbox" {...repeat} /> Restore those once more, although consumers may then get them twice
+        </label>
       )}
-    </Response>
+    </>
+  )
+}
+
+/** Says, for a FIFO queue, that a restore does not bring back the order. */
+export function OrderAfterRestore({ queue }: { queue: string }) {
+  const channel = useGet('/v1/channels/{name}', { path: { name: queue } }).data
+  return (
+    channel?.mode === 'fifo' && (
+      <Note kind="warn">In this FIFO queue, a restored message comes behind the newer messages of its routing key.</Note>
+    )
   )
 }
 

@@ -1,13 +1,13 @@
 import { Link } from 'wouter-preact'
-import { address, call, type Refusal, type Schemas } from '../api'
+import { address, call, type Schemas } from '../api'
 import { count, many } from '../format'
 import { useGet } from '../live'
 import { someChannel, useRights } from '../rights'
-import { ChannelInput, Command, Field, interruption } from '../ui/command'
+import { ChannelInput, Command, Field } from '../ui/command'
 import type { Run } from '../ui/dialog'
 import { Note, Response } from '../ui/page'
-import { useDryRun } from '../ui/preview'
-import { Progress, Total, totalOf } from '../ui/progress'
+import { type DryRun, dryRun, type Previewed } from '../ui/preview'
+import { inSteps } from '../ui/progress'
 import { Table } from '../ui/table'
 import { ChannelLink } from '../ui/value'
 
@@ -26,31 +26,29 @@ export function useHoldsFailures({ name, mode, counts }: Schemas['Channel']): bo
 
 const route = '/v1/queues/{name}/dead-letters/return'
 
+function planOf(name: string, body: Schemas['ReturnRequest']) {
+  return dryRun(route, { path: { name }, body }, {
+    bound: ({ toId }) => ({ toId }),
+    moves: `Messages that reach ${name} after its first count stay there.`,
+  })
+}
+
 /** Runs a return that may take many steps. With to, it is a move. */
-async function returnMany(name: string, body: Schemas['ReturnRequest'], { progress, signal, shown }: Run<object>) {
-  const verb = body.to ? 'moved' : 'returned'
-  let returned = 0
-  const step = (soFar: Result) => {
-    returned = soFar.returned
-    progress(<Progress done={returned} all={totalOf(shown)} />)
-  }
-  try {
-    return resultOf(await call('post', route, { path: { name }, body }, { signal, step }), verb)
-  } catch (fault) {
-    throw interruption(fault as Refusal, signal, `${many(returned, 'message was', 'messages were')} ${verb}`, `still in ${name}`)
-  }
+async function returnMany({ shown, ...run }: Run<object, undefined, DryRun<typeof route>>) {
+  const verb = shown.request.body.to ? 'moved' : 'returned'
+  const result = await inSteps(route, shown.request, run, {
+    all: shown.returned,
+    done: ({ returned }) => returned,
+    words: (n) => `${many(n, 'message was', 'messages were')} ${verb}`,
+  })
+  return resultOf(result, verb)
 }
 
 /** Says where the messages of a return or a move would go, and why the others would stay. */
-function Preview({ of: name, body }: { of: string; body: Schemas['ReturnRequest'] }) {
+function Plan({ of: preview }: { of: Previewed<DryRun<typeof route>> }) {
   return (
-    <Response of={useDryRun(route, { path: { name }, body })}>
-      {(plan) => (
-        <>
-          <Total of={plan.returned} />
-          <Outcome of={plan} verb={body.to ? 'will be moved' : 'will be returned'} />
-        </>
-      )}
+    <Response of={preview}>
+      {(plan) => <Outcome of={plan} verb={plan.request.body.to ? 'will be moved' : 'will be returned'} />}
     </Response>
   )
 }
@@ -89,9 +87,10 @@ export function ReturnAll({ of: { name, counts }, over }: { of: Schemas['Channel
       disabled={!counts?.ready}
       stoppable
       fields={{ from: '' }}
-      run={(confirmed) => returnMany(name, failedIn(confirmed.values.from), confirmed)}
+      preview={({ values }) => planOf(name, failedIn(values.from))}
+      run={returnMany}
     >
-      {({ values: { from }, set }) => (
+      {({ values: { from }, preview, set }) => (
         <>
           <p>
             Each message goes back to the queue in which it failed. No other channel gets a copy. Their attempts start afresh, so
@@ -100,7 +99,7 @@ export function ReturnAll({ of: { name, counts }, over }: { of: Schemas['Channel
           <Field name="Only those that failed in" hint="Leave it empty to return the messages of all queues.">
             <ChannelInput value={from} kind="queue" onInput={(from) => set({ from })} />
           </Field>
-          <Preview of={name} body={failedIn(from)} />
+          <Plan of={preview} />
         </>
       )}
     </Command>
@@ -119,7 +118,7 @@ export function MoveOne({ of: { channel: name, messageId, state } }: { of: Schem
       label="Move"
       title={`Move message ${messageId}`}
       fields={{ to: '' }}
-      run={(confirmed) => returnMany(name, { ids: [messageId], ...confirmed.values }, confirmed)}
+      run={async ({ values: { to } }) => resultOf(await call('post', route, { path: { name }, body: { ids: [messageId], to } }), 'moved')}
     >
       {({ values: { to }, set }) => (
         <>
@@ -142,16 +141,17 @@ export function MoveAll({ of: { name, mode, counts }, over }: { of: Schemas['Cha
       title={`Move the messages of ${name}`}
       stoppable
       fields={{ to: '' }}
-      run={(confirmed) => returnMany(name, { all: true, ...confirmed.values }, confirmed)}
+      preview={({ values: { to } }) => (to ? planOf(name, { all: true, to }) : undefined)}
+      run={returnMany}
     >
-      {({ values: { to }, set }) => (
+      {({ values: { to }, preview, set }) => (
         <>
           <p>
             Each ready message of {name} becomes a new message of the target queue, whether or not it has failed. No other channel
             gets a copy.
           </p>
           <Target value={to} onInput={(to) => set({ to })} />
-          {to && <Preview of={name} body={{ all: true, to }} />}
+          {to && <Plan of={preview} />}
         </>
       )}
     </Command>

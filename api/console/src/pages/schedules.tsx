@@ -9,6 +9,7 @@ import { Destination } from '../ui/forwarded'
 import { Note, OwnChannelsOnly, Page, Response } from '../ui/page'
 import { Pause } from '../ui/pause'
 import { Content } from '../ui/payload'
+import { differsIn } from '../ui/preview'
 import { Table } from '../ui/table'
 import { Ago, ChannelLink, MessageLink, Why } from '../ui/value'
 
@@ -158,12 +159,17 @@ function RunNow({ of }: { of: Schedule }) {
       allowed={may('publish', of.channel)}
       label="Run now"
       title={`Run ${schedule} now`}
-      load={async (signal) => {
-        const current = await call('get', '/v1/schedules/{schedule}', { path: { schedule } }, { signal })
-        const { kind } = await call('get', '/v1/channels/{name}', { path: { name: current.channel } }, { signal })
-        return { ...current, kind }
-      }}
-      run={async ({ current: { channel, kind } }) => {
+      preview={() => ({
+        key: schedule,
+        ask: async (signal) => {
+          const current = await call('get', '/v1/schedules/{schedule}', { path: { schedule } }, { signal })
+          const { kind } = await call('get', '/v1/channels/{name}', { path: { name: current.channel } }, { signal })
+          return { ...current, kind }
+        },
+        outgrows: differsIn((s: Schedule & { kind: string }) => [s.channel, s.routingKey, s.headers, s.payload, s.payloadBase64]),
+      })}
+      once={() => true}
+      run={async ({ shown: { channel, kind } }) => {
         const published = await call('post', '/v1/schedules/{schedule}/run', { path: { schedule } })
         const result = (
           <>
@@ -173,7 +179,7 @@ function RunNow({ of }: { of: Schedule }) {
         return withWarning(result, warningOf(published, kind))
       }}
     >
-      {({ current }) => (
+      {({ preview }) => (<Response of={preview}>{(current) => (
         <>
           <p>
             This publishes the schedule's message to {current.channel} once.
@@ -191,7 +197,7 @@ function RunNow({ of }: { of: Schedule }) {
           )}
           <Content of={current} />
         </>
-      )}
+      )}</Response>)}
     </Command>
   )
 }

@@ -5,7 +5,8 @@ import { useRights } from '../rights'
 import { Command, withWarning } from '../ui/command'
 import { Note, Response, Section } from '../ui/page'
 import { useTime } from '../ui/past'
-import { fieldsOf, Plan, Policy, PolicyFields, patchOf, specOf } from '../ui/policy'
+import { fieldsOf, Plan, Policy, PolicyFields, patchOf, planOf, specOf } from '../ui/policy'
+import { differsIn, type Previewed } from '../ui/preview'
 import { Links } from './links'
 import { Schedules } from './schedules'
 
@@ -54,15 +55,16 @@ function ChangePolicy({ name }: { name: string }) {
       load={load}
       fields={({ policy }) => fieldsOf(policy)}
       edits
+      preview={({ changes }) => planOf(changes, async (signal) => ({ channels: { [name]: specOf(await load(signal), changes) } }))}
       run={async ({ changes }) => {
         const { warning } = await call('patch', '/v1/channels/{name}', { path, body: { policy: patchOf(changes) } })
         return withWarning('The settings hold now.', warning)
       }}
     >
-      {({ current, changes, field }) => (
+      {({ current, preview, field }) => (
         <>
           <PolicyFields of={current} field={field} />
-          <Plan of={changes} applied={async (signal) => ({ channels: { [name]: specOf(await load(signal), changes) } })} />
+          <Plan of={preview} />
         </>
       )}
     </Command>
@@ -78,8 +80,17 @@ function DeleteChannel({ of: channel }: { of: Schemas['Channel'] }) {
       label="Delete channel"
       title={`Delete ${name}`}
       danger
+      preview={() => ({
+        key: name,
+        ask: (signal) => call('get', '/v1/channels/{name}/deletion', { path: { name } }, { signal }),
+        outgrows: differsIn(({ needsForce, effects }: Schemas['ChannelDeletion']) => [
+          needsForce,
+          effects.flatMap(({ kind, name }) => (kind === 'messages' ? [] : [kind, name])),
+        ]),
+        moves: 'The channel is deleted with all messages that it has when you confirm.',
+      })}
       run={async ({ shown }) => {
-        await call('delete', '/v1/channels/{name}', { path: { name }, query: { force: shown.has('force') } })
+        await call('delete', '/v1/channels/{name}', { path: { name }, query: { force: shown.needsForce } })
         return (
           <>
             {name} is deleted. The log keeps its history. <Link href="/channels">All channels</Link>
@@ -87,14 +98,13 @@ function DeleteChannel({ of: channel }: { of: Schemas['Channel'] }) {
         )
       }}
     >
-      <Loss of={channel} />
+      {({ preview }) => <Loss of={preview} />}
     </Command>
   )
 }
 
 /** What is lost with a channel, and who uses it. */
-function Loss({ of: { name } }: { of: Schemas['Channel'] }) {
-  const deletion = useGet('/v1/channels/{name}/deletion', { path: { name } }, { every: 5 })
+function Loss({ of: deletion }: { of: Previewed<Schemas['ChannelDeletion']> }) {
   return (
     <Response of={deletion}>
       {({ effects, needsForce }) => (
@@ -106,7 +116,7 @@ function Loss({ of: { name } }: { of: Schemas['Channel'] }) {
           </ul>
           {needsForce && (
             <label>
-              <input type="checkbox" name="force" required /> Delete it all the same
+              <input type="checkbox" required /> Delete it all the same
             </label>
           )}
         </>

@@ -1,5 +1,5 @@
 import { Link, useSearchParams } from 'wouter-preact'
-import { address, call, type Schemas } from '../api'
+import { address, call, type Output, type Schemas } from '../api'
 import { count, many, moment, span } from '../format'
 import { useGet } from '../live'
 import { useRights } from '../rights'
@@ -10,6 +10,7 @@ import { Note, Response, Section } from '../ui/page'
 import { Pause } from '../ui/pause'
 import { Content } from '../ui/payload'
 import { Place, Trimmed } from '../ui/place'
+import { differsIn, type Preview, type Previewed } from '../ui/preview'
 import { Table } from '../ui/table'
 import { Taken } from '../ui/taken'
 import { Ago, ChannelLink, channelPath, MessageLink } from '../ui/value'
@@ -288,19 +289,17 @@ function Create({ stream }: { stream: string }) {
       allowed={may('consume', stream)}
       label="Create"
       title="Create a replication point"
-      load={(signal) => call('get', '/v1/streams/{name}/points', { path: { name: stream } }, { signal })}
       fields={{ point: '', from: 'earliest', partitions: '1', singleActive: false }}
-      run={async ({ values: { point, from, partitions, singleActive } }) => {
+      preview={({ values: { point, from } }) => (from ? beginningOf(stream, point, from) : undefined)}
+      run={async ({ values: { point, partitions, singleActive }, shown }) => {
         const made = await call('put', '/v1/streams/{name}/points/{point}', {
           path: { name: stream, point },
-          body: { from, partitions: Number(partitions), singleActive },
+          body: { from: shown.from, partitions: Number(partitions), singleActive },
         })
         return withWarning(`The point ${made.point} is at offset ${count(made.next)}.`, made.warning)
       }}
     >
-      {({ current, values: { point, from }, set, field, box }) => {
-        const exists = current.points.some((p) => p.point === point)
-        return (
+      {({ values: { from }, preview, set, field, box }) => (
           <>
             <Field name="Name">
               <input required maxLength={255} {...field('point')} />
@@ -313,31 +312,46 @@ function Create({ stream }: { stream: string }) {
             </Field>
             <SingleActive box={box} />
             <Place name="Begin at" value={from} onChange={(from) => set({ from })} />
-            {exists ? <Taken>There is a point with this name.</Taken> : <Preview stream={stream} from={from} />}
+            {from && <FirstMessages stream={stream} of={preview} />}
           </>
-        )
-      }}
+        )}
     </Command>
   )
 }
 
-/** Shows which messages come next from a place on. */
-function Preview({ stream, from }: { stream: string; from: string }) {
-  const page = useGet(
-    '/v1/streams/{name}/messages',
-    { path: { name: stream }, query: { from, limit: 5 } },
-    { enabled: from !== '' },
-  )
+/** The first messages of a new point, and where it begins. */
+type Beginning = Output<'/v1/streams/{name}/messages', 'get'> & { from: string; exists: boolean }
+
+function beginningOf(name: string, point: string, chosen: string): Preview<Beginning> {
+  return {
+    key: [point, chosen],
+    ask: async (signal, earlier) => {
+      const from = earlier?.from ?? chosen
+      const [page, { points }] = await Promise.all([
+        call('get', '/v1/streams/{name}/messages', { path: { name }, query: { from, limit: 5 } }, { signal }),
+        call('get', '/v1/streams/{name}/points', { path: { name } }, { signal }),
+      ])
+      return { ...page, from: from === 'latest' ? String(page.next) : from, exists: points.some((p) => p.point === point) }
+    },
+    outgrows: differsIn(({ exists }: Beginning) => exists),
+  }
+}
+
+function FirstMessages({ stream, of: preview }: { stream: string; of: Previewed<Beginning> }) {
   const channel = useGet('/v1/channels/{name}', { path: { name: stream } })
   return (
-    <Response of={page}>
-      {({ messages, next, end }) => (
-        <>
-          <Trimmed stream={channel.data?.stream} from={from} />
-          <NextMessages of={messages} empty="The stream has no message from there on yet." />
-          {next < end && <p class="quiet">and {many(end - next, 'more message')}</p>}
-        </>
-      )}
+    <Response of={preview}>
+      {({ exists, from, messages, next, end }) =>
+        exists ? (
+          <Taken>There is a point with this name.</Taken>
+        ) : (
+          <>
+            <Trimmed stream={channel.data?.stream} from={from} />
+            <NextMessages of={messages} empty="The stream has no message from there on yet." />
+            {next < end && <p class="quiet">and {many(end - next, 'more message')}</p>}
+          </>
+        )
+      }
     </Response>
   )
 }

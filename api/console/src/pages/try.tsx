@@ -9,7 +9,7 @@ import { useGet } from '../live'
 import { Session, useRights } from '../rights'
 import { Field } from '../ui/command'
 import { Snippets } from '../ui/copy'
-import { Failure, ignoreDoubleClick, useSending } from '../ui/outcome'
+import { Failure, ignoreDoubleClick, useSending, whyUnsettled } from '../ui/outcome'
 import { Note, Response, Section } from '../ui/page'
 import { Content } from '../ui/payload'
 import { Facts } from '../ui/table'
@@ -185,7 +185,7 @@ function Publish({ channel, secured }: { channel: Channel; secured: boolean }) {
 
 /** Says where a published message went. */
 function Published({ channel, message, delay }: { channel: Channel; message: Schemas['Published']; delay: string }) {
-  const link = <MessageLink id={message.messageId as number} />
+  const link = <MessageLink id={message.messageId as number} channel={channel.name} />
   return (
     <>
       {message.duplicate ? (
@@ -327,8 +327,9 @@ function Taken({
       : action === 'retry' || action === 'deadLetter'
         ? call('post', '/v1/queues/{name}/nack', { path, body: { receipts, action, reason } })
         : call('post', `/v1/queues/{name}/${action}`, { path, body: { receipts } }))
-    if (result.failed[0]) {
-      done(<Note kind="warn">{result.failed[0].detail}</Note>)
+    const why = whyUnsettled(result)
+    if (why) {
+      done(<Note kind="warn">{why}</Note>)
       return
     }
     if (result.leaseUntil) {
@@ -337,7 +338,7 @@ function Taken({
     }
     done(
       <Note kind="good">
-        Message <MessageLink id={delivery.messageId} /> {settlements[action][1]}
+        Message <MessageLink id={delivery.messageId} channel={channel} /> {settlements[action][1]}
       </Note>,
     )
   }
@@ -346,7 +347,7 @@ function Taken({
     <>
       <Facts
         of={{
-          Message: <MessageLink id={delivery.messageId} />,
+          Message: <MessageLink id={delivery.messageId} channel={channel} />,
           'Routing key': delivery.routingKey || undefined,
           Attempt: delivery.attempt,
           Published: moment(delivery.publishedAt),

@@ -290,6 +290,7 @@ function NewToken({ user }: { user: string }) {
       label="New token"
       title={`New token for ${user}`}
       fields={{ label: '', days: '' }}
+      once={() => true}
       run={async ({ values: { label, days } }) => {
         const body = { label, ttl: days ? `${Number(days) * 24}h` : undefined }
         const token = await call('post', '/v1/users/{user}/tokens', { path: { user }, body })

@@ -1,13 +1,12 @@
 import type { ComponentChildren } from 'preact'
 import { useContext, useId, useLayoutEffect, useRef } from 'preact/hooks'
 import { useSearchParams } from 'wouter-preact'
-import { Refusal } from '../api'
 import { useGet } from '../live'
 import { Session } from '../rights'
 import { type DialogProps, type Opened, SetDialog } from './dialog'
 import { Note } from './page'
 
-interface CommandProps<F, S> extends DialogProps<F, S> {
+interface CommandProps<F, S, P> extends DialogProps<F, S, P> {
   /** Whether the user has the rights that the command needs. Otherwise it is not offered. */
   allowed: boolean
   disabled?: boolean
@@ -26,20 +25,8 @@ export function withWarning(result: ComponentChildren, warning: string | undefin
   )
 }
 
-/** Adds the progress so far to the error of a command that was interrupted. rest says where the other messages are. */
-export function interruption(fault: Refusal, signal: AbortSignal, done: string, rest: string): Refusal {
-  if (!signal.aborted && fault.status !== 0) {
-    return fault
-  }
-  return new Refusal(
-    0,
-    'ended_early',
-    `${signal.aborted ? 'You stopped the command' : 'The broker went away'}. Before, ${done}, and perhaps those of one more step. All others are ${rest}: try again to go on.`,
-  )
-}
-
 /** A button that opens the dialog of a command. It is unavailable in point-in-time views. */
-export function Command<F extends object, S = undefined>({ allowed, disabled, over, ...dialog }: CommandProps<F, S>) {
+export function Command<F extends object, S = undefined, P = undefined>({ allowed, disabled, over, ...dialog }: CommandProps<F, S, P>) {
   const [query] = useSearchParams()
   const session = useContext(Session)
   const setDialog = useContext(SetDialog)

@@ -2,7 +2,7 @@
 
 import type { ComponentChildren } from 'preact'
 import { useRef, useState } from 'preact/hooks'
-import { Refusal } from '../api'
+import { Refusal, type Schemas } from '../api'
 import { refresh } from '../live'
 import { Refused } from './page'
 
@@ -20,10 +20,7 @@ export function useSending<T>() {
     try {
       setState({ result: await command(running.signal) })
     } catch (fault) {
-      const stopped = new Refusal(0, 'ended_early', 'You stopped it. What it has done stays done.')
-      setState({
-        error: fault instanceof Refusal ? fault : running.signal.aborted ? stopped : new Refusal(0, 'console', String(fault)),
-      })
+      setState({ error: fault instanceof Refusal ? fault : new Refusal(0, 'console', String(fault)) })
     }
     busy.current = false
     refresh()
@@ -45,6 +42,13 @@ export function ignoreDoubleClick(event: MouseEvent): void {
 /** Reports whether a command may have been carried out in spite of its error. A proxy's error says nothing about the broker. */
 export const isUncertain = ({ code, status, problem }: Refusal): boolean =>
   !!problem?.uncertain || code === 'unreachable' || (code === 'no_problem' && status >= 500)
+
+/** Reports whether a command may have done a part of its work, or all of it, in spite of its error. */
+export const isUnfinished = (error: Refusal): boolean => isUncertain(error) || error.code === 'ended_early'
+
+/** Says why a settlement has changed nothing, if so. The broker accepts a repeated one without a failure. */
+export const whyUnsettled = ({ settled, failed }: Schemas['SettleResult']): string | undefined =>
+  settled > 0 ? undefined : `Nothing has changed. ${failed[0]?.detail ?? 'This delivery had ended in that way already.'}`
 
 /** Says that a command was refused, or that its outcome is unknown. The children say what to do in that case. */
 export function Failure({ error, children = 'Look before you repeat it.' }: { error: Refusal; children?: ComponentChildren }) {

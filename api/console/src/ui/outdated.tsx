@@ -31,7 +31,7 @@ export function useOutdated(outdated: boolean): void {
 
 /**
  * Keeps the surrounding form from starting anything until a query has the response for the present input. A rejection
- * is a response too, since a user may have the right to a command and not to its preview.
+ * is a response too, since a user may have the right to a command and not to everything that its form shows.
  */
 export function useAwaited(query: UseQueryResult<unknown, Refusal>): void {
   const { data, dataUpdatedAt, error, fetchStatus, isEnabled, isFetchedAfterMount, isPlaceholderData } = query

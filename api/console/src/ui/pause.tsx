@@ -1,6 +1,7 @@
 import type { ComponentChildren } from 'preact'
 import { Command, Field } from './command'
-import { Overtaken } from './dialog'
+import { Response } from './page'
+import { differsIn } from './preview'
 
 /** Pauses a queue, a point or a schedule, for a reason that everybody can read, or resumes it. */
 export function Pause({
@@ -30,17 +31,22 @@ export function Pause({
       label={label}
       allowed={allowed}
       title={`${label} ${name}`}
-      load={get}
       fields={{ reason: '' }}
+      preview={() => ({
+        key: name,
+        ask: async (signal) => (await get(signal)) ?? '',
+        outgrows: differsIn((reason: string) => reason),
+      })}
+      overtaken={({ preview: { data } }) => data !== undefined && !data !== !paused}
       run={async ({ values }) => {
         await set(paused ? '' : values.reason.trim())
         return paused ? resumed : `${name} is paused.`
       }}
     >
-      {({ current, field }) => (
+      {({ preview, field }) => (
         <>
           <p>{children}</p>
-          {!current !== !paused && <Overtaken />}
+          <Response of={preview}>{(reason) => reason && <p>The reason for the pause: {reason}</p>}</Response>
           {!paused && (
             <Field name="Reason" hint="Everybody who wonders can read it.">
               <input

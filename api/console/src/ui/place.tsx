@@ -6,9 +6,12 @@ import { Note } from './page'
 
 const kinds = { latest: 'the end', earliest: 'the beginning', offset: 'an offset', time: 'a time' }
 
+/** Date.parse alone would also take numbers such as -1. */
+const isTime = (from: string) => /^\d{4}-\d\d-\d\d/.test(from) && !Number.isNaN(Date.parse(from))
+
 /** An input for a start position in a stream, as the API's from parameter takes it. */
 export function Place({ name, value, onChange }: { name: string; value: string; onChange: (value: string) => void }) {
-  const kind = value in kinds ? value : /^\d*$/.test(value) || Number.isNaN(Date.parse(value)) ? 'offset' : 'time'
+  const kind = value in kinds ? value : isTime(value) ? 'time' : 'offset'
   return (
     <>
       <Field name={name}>
@@ -56,7 +59,6 @@ function Time({ value, onChange }: { value: string; onChange: (value: string) =>
 /** Warns if retention has removed messages that a start at the beginning or at a time asks for. */
 export function Trimmed({ stream, from }: { stream?: Schemas['StreamStatus']; from: string }) {
   const { first = 0, trimmedUntil = '' } = stream ?? {}
-  const isTime = !/^\d*$/.test(from)
-  const gone = first > 0 && (from === 'earliest' || (isTime && Date.parse(from) <= Date.parse(trimmedUntil)))
+  const gone = first > 0 && (from === 'earliest' || (isTime(from) && Date.parse(from) <= Date.parse(trimmedUntil)))
   return gone ? <Note kind="warn">Retention has removed the messages before offset {count(first)}.</Note> : null
 }

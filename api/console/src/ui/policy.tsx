@@ -1,12 +1,11 @@
-import { keepPreviousData, useQuery } from '@tanstack/preact-query'
 import { milliseconds } from '../../../client/typescript/src/duration'
 import { call, type Refusal, type Schemas } from '../api'
 import { bytes } from '../format'
 import { write as writeJSON } from '../json'
 import { Field } from './command'
 import type { Form } from './form'
-import { useAwaited } from './outdated'
 import { Note, Response } from './page'
+import { differsIn, type Preview, type Previewed } from './preview'
 import { Facts, Table } from './table'
 import { Taken } from './taken'
 import { ChannelLink } from './value'
@@ -211,28 +210,40 @@ export function specOf({ kind, mode, type, policy }: Schemas['Channel'], changes
   return { kind, mode, type, policy: { ...policy, ...Object.fromEntries(changed) } }
 }
 
-type Planned =
-  | { of: Schemas['Configuration']; applied?: undefined }
-  /** For the changes of a form. applied returns them on top of the present state, which others may have changed too. */
-  | { of: object; applied: (signal: AbortSignal) => Promise<Schemas['Configuration']> }
+/** What the broker would do with a configuration. Without changes, the user may not see that. */
+export interface Planned {
+  configuration: Schemas['Configuration']
+  changes?: Schemas['Plan']['changes']
+}
 
 /**
- * Shows what the broker would do with a configuration. Everything else that is declared stays as it is. With creates, the
- * command is a declaration, which changes nothing that exists.
+ * Previews a configuration, which build returns for the input of a form. Everything else that is declared stays as it is.
+ * For the changes of a form, it has them on top of the present state, which others may have changed too.
  */
-export function Plan({ of, applied, creates }: Planned & { creates?: boolean }) {
-  const plan = useQuery<Schemas['Plan'], Refusal>({
-    queryKey: ['/v1/config/plan', of],
-    queryFn: async ({ signal }) => {
-      await new Promise((resolve) => setTimeout(resolve, 250)) // debounce typing
-      signal.throwIfAborted()
-      return call('post', '/v1/config/plan', { body: applied ? await applied(signal) : of }, { signal })
+export function planOf(key: unknown, build: (signal: AbortSignal) => Promise<Schemas['Configuration']>): Preview<Planned> {
+  return {
+    key,
+    ask: async (signal) => {
+      const configuration = await build(signal)
+      try {
+        const { changes } = await call('post', '/v1/config/plan', { body: configuration }, { signal })
+        return { configuration, changes: changes.filter(({ action }) => action !== 'keep') }
+      } catch (fault) {
+        if ((fault as Refusal).status !== 403) {
+          throw fault
+        }
+        return { configuration } // a user may have the right to a change and not to its plan
+      }
     },
-    placeholderData: keepPreviousData,
-    gcTime: 0,
-  })
-  useAwaited(plan)
-  const changes = plan.data?.changes.filter((change) => change.action !== 'keep') ?? []
+    outgrows: differsIn(({ changes }: Planned) =>
+      changes?.map(({ action, name, settings, refused }) => [action, name, settings, [refused ?? []].flat().map(({ code }) => code)]),
+    ),
+  }
+}
+
+/** Shows a plan. With creates, the command is a declaration, which changes nothing that exists. */
+export function Plan({ of: plan, creates }: { of: Previewed<Planned>; creates?: boolean }) {
+  const changes = (!plan.error && plan.data?.changes) || []
   const existing = creates && changes.find(({ action }) => action !== 'create')
   if (existing) {
     return (
@@ -259,7 +270,7 @@ export function Plan({ of, applied, creates }: Planned & { creates?: boolean }) 
               {field && <code>{field}</code>} {detail}
               {code === 'channel_not_empty' && (
                 // The key takes a confirmation back when the input changes.
-                <label key={writeJSON(of)}>
+                <label key={writeJSON(plan.data?.configuration)}>
                   <input type="checkbox" required disabled={plan.isPlaceholderData} /> Do it all the same
                 </label>
               )}
@@ -268,7 +279,7 @@ export function Plan({ of, applied, creates }: Planned & { creates?: boolean }) 
         </Note>
       ) : (
         <Response of={plan}>
-          {() => (
+          {(shown) => !shown.changes ? <p class="quiet">You lack the rights for a preview.</p> : (
             <>
               {changes
                 .filter(({ action }) => action === 'create')

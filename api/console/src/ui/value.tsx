@@ -21,11 +21,11 @@ export function ChannelLink({ name }: { name: string }) {
   )
 }
 
-/** Leads to the page on which a purge can be undone, or the removals with a reason such as cancelled. */
-export function UndoLink({ queue, reason, messages }: { queue: string; reason?: string; messages: number }) {
-  return (
-    messages > 0 && <Link href={address(channelPath(queue), { query: { tab: 'purged', reason, undo: messages } })}>Undo…</Link>
-  )
+/** Leads to the page on which the purge with an event can be undone, or the removal with a reason such as cancelled. */
+export function UndoLink({ queue, reason, event }: { queue: string; reason?: string; event?: number }) {
+  const may = useRights()
+  const query = { tab: 'purged', reason, undo: event }
+  return !!event && may('recover', queue) && may('read', queue) && <Link href={address(channelPath(queue), { query })}>Undo…</Link>
 }
 
 /** Some channels in a sentence: orders, invoices and 7 more. */
@@ -218,7 +218,7 @@ const reasons: Record<string, string> = {
   non_retryable: 'non-retryable error',
   retries_exhausted: 'retries exhausted',
   expired: 'expired',
-  circuit_open: 'waits behind an open circuit',
+  circuit_open: 'its circuit was open',
   queue_full: 'the queue was full',
 }
 
