@@ -176,7 +176,7 @@ test('a circuit holds back a routing key until somebody closes it', async ({ pag
   await circuits.getByRole('button', { name: 'Close 1 selected' }).click()
   await dialog.getByRole('checkbox', { name: /Recover/ }).uncheck()
   await dialog.getByRole('button', { name: 'Close 1 selected' }).click()
-  await expect(dialog).toContainText('1 dead letter stays, and newer messages overtake')
+  await expect(dialog).toContainText('1 dead letter stays, and newer messages overtake it')
   await dialog.getByRole('button', { name: 'Close', exact: true }).click()
 
   // The failed message is recovered, and the messages behind it follow in order.
@@ -184,12 +184,10 @@ test('a circuit holds back a routing key until somebody closes it', async ({ pag
   await page.getByRole('button', { name: 'Recover all' }).click()
   await dialog.getByLabel('Target channel').fill('missing')
   await expect(dialog.getByRole('alert')).toContainText('missing')
-  await dialog.getByRole('button', { name: 'Recover all' }).click()
-  await expect(dialog.getByRole('button', { name: 'Try again' })).toBeVisible()
-  expect((await broker.api('GET', '/v1/circuits?channel=shipments')).circuits).toHaveLength(1)
+  await expect(dialog.getByRole('button', { name: 'Recover all' })).toBeDisabled()
   await dialog.getByLabel('Target channel').clear()
   await expect(dialog).toContainText('all 3 dead letters')
-  await dialog.getByRole('button', { name: 'Try again' }).click()
+  await dialog.getByRole('button', { name: 'Recover all' }).click()
   await expect(dialog).toContainText('3 dead letters recovered. 1 circuit closed.')
   const { deliveries } = await broker.api('POST', '/v1/queues/shipments/poll', { max: 10 })
   expect(deliveries.map((d: { messageId: number }) => d.messageId)).toEqual(ann)
@@ -226,7 +224,7 @@ test('the broker goes away in the middle of a recovery', async ({ page, own: bro
   await expect(dialog.getByRole('progressbar')).toHaveJSProperty('max', all)
   await expect(dialog.getByRole('status')).toHaveText(/^\s*\d+,000 of 40,000$/)
   await broker.kill()
-  await expect(dialog).toContainText(/The broker went away. Before, \d+,000 dead letters were recovered/)
+  await expect(dialog).toContainText(/The outcome is unknown.* At least \d+,000 dead letters were recovered/)
   await broker.restart()
   // Dropping the trigger would lock the log and its partitions, and could deadlock with the broker's readers.
   await broker.sql('create or replace function public.stall() returns trigger language plpgsql as $$ begin return new; end $$')

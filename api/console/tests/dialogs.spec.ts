@@ -1,9 +1,8 @@
 // What holds for the dialogs of all commands. A new one needs an entry in dialogsOf.
 
-import { glob, readFile } from 'node:fs/promises'
-import { basename, join } from 'node:path'
 import type { Locator, Page } from '@playwright/test'
 import { type Broker, expect, hold, phone, test } from './broker'
+import { dialogsInSource, having } from './source'
 
 interface Visit {
   at: string
@@ -21,23 +20,6 @@ interface Visit {
   }
   /** For a command that removes its own button: the result, which must stay. */
   result?: string
-}
-
-/** Returns the components that have a Command, as "file Component", and whether that edits something. */
-async function dialogsInSource(): Promise<Record<string, boolean>> {
-  const found: Record<string, boolean> = {}
-  for await (const file of glob(join(import.meta.dirname, '../src/**/*.tsx'))) {
-    for (const part of (await readFile(file, 'utf8')).split(/^(?=(?:export )?(?:default )?(?:function|const) )/m)) {
-      const name = `${basename(file, '.tsx')} ${/(?:function|const) (\w+)/.exec(part)?.[1]}`
-      for (const [n, command] of part
-        .split(/<Command\s/)
-        .slice(1)
-        .entries()) {
-        found[n === 0 ? name : `${name} ${n + 1}`] = /^\s*edits$/m.test(command)
-      }
-    }
-  }
-  return found
 }
 
 /** Brings a broker into a state in which every command is offered. */
@@ -231,7 +213,7 @@ function scramble(fields: (HTMLInputElement | HTMLSelectElement)[]): void {
   }
 }
 
-async function check(page: Page, broker: Broker, { button, row, edit, result }: Visit): Promise<void> {
+async function check(page: Page, broker: Broker, { button, row, edit, result }: Visit, props: string[]): Promise<void> {
   const dialog = page.getByRole('dialog')
   const place = row ? page.getByRole('row').filter({ hasText: row }) : page.getByRole('main')
   const opener = place.getByRole('button', { name: button, exact: true })
@@ -245,8 +227,15 @@ async function check(page: Page, broker: Broker, { button, row, edit, result }: 
   if (edit) {
     await broker.api('PATCH', ...edit.elsewhere)
   }
+  const before = new Set(await page.requests())
   await opener.click()
   await expect(confirm).toBeEnabled()
+  if (!props.includes('preview')) {
+    const asked = (await page.requests()).filter((sent) => !before.has(sent) && /\/v1\/(?!channels\?)/.test(sent.url()))
+    expect(asked.length, 'what a dialog asks the broker is its load or its preview').toBeLessThanOrEqual(
+      Number(props.includes('load')),
+    )
+  }
   const first = await valuesOf(dialog)
   if (first.length > 0) {
     await fieldsOf(dialog).evaluateAll(scramble)
@@ -274,7 +263,9 @@ async function check(page: Page, broker: Broker, { button, row, edit, result }: 
 test('every dialog begins from the current state, and sends only what was changed', async ({ page, own: broker }) => {
   test.slow()
   const dialogs = Object.entries(dialogsOf(await prepare(broker)))
-  expect(Object.fromEntries(dialogs.map(([name, { edit }]) => [name, !!edit]))).toEqual(await dialogsInSource())
+  const source = await dialogsInSource()
+  expect(dialogs.map(([name]) => name).sort()).toEqual([...source.keys()].sort())
+  expect(dialogs.flatMap(([name, { edit }]) => (edit ? name : [])).sort()).toEqual(having(source, 'edits').sort())
 
   await page.request.post(`${broker.url}/v1/session`, { headers: { Authorization: `Bearer ${broker.token}` } })
   await page.addInitScript(() => Object.assign(window, { setInterval: () => 0 })) // without polls, a page keeps its old state
@@ -283,7 +274,7 @@ test('every dialog begins from the current state, and sends only what was change
       if (page.url() !== broker.url + visit.at) {
         await page.goto(broker.url + visit.at)
       }
-      await check(page, broker, visit)
+      await check(page, broker, visit, source.get(name) ?? [])
     })
   }
 })
@@ -296,11 +287,14 @@ test('a dialog shows a refusal, an unknown outcome or a result, and sends once',
   const [confirm, alert] = [dialog.locator('[type=submit]'), dialog.locator('footer').getByRole('alert')]
   const open = () => page.getByRole('button', { name: 'Change settings' }).click()
   let sent = 0
-  let lose = false
+  let fate: 'refused' | 'lost' | undefined = 'refused'
   await page.route('**/v1/channels/outcomes', async (route) => {
     const changes = route.request().method() === 'PATCH'
     sent += Number(changes)
-    await (changes && lose ? route.fetch().then(() => route.abort()) : route.fallback())
+    if (changes && fate === 'refused') {
+      return route.fallback({ postData: '{"policy":{"lease":"soon"}}' })
+    }
+    await (changes && fate === 'lost' ? route.fetch().then(() => route.abort()) : route.fallback())
   })
 
   await open()
@@ -310,6 +304,9 @@ test('a dialog shows a refusal, an unknown outcome or a result, and sends once',
 
   await open()
   await dialog.getByLabel('Lease', { exact: true }).fill('soon')
+  await expect(dialog.getByRole('alert')).toContainText('lease')
+  await expect(confirm, 'the preview is a refusal').toBeDisabled()
+  await dialog.getByLabel('Lease', { exact: true }).fill('1m')
   await confirm.dblclick({ delay: 100 })
   await expect(alert).toBeInViewport({ ratio: 1 })
   await expect(alert).not.toContainText('unknown')
@@ -319,15 +316,59 @@ test('a dialog shows a refusal, an unknown outcome or a result, and sends once',
   await broker.api('PATCH', '/v1/channels/outcomes', { policy: { maxDeliveries: 7 } })
   await dialog.getByLabel('Lease', { exact: true }).fill('2m')
   await expect(dialog.getByRole('table').locator('code')).toHaveText(['policy.lease'])
-  lose = true
+  await expect(alert, 'the refusal was about other input').toHaveCount(0)
+  fate = 'lost'
   await confirm.click()
   await expect(alert).toContainText('The outcome is unknown.')
 
-  lose = false
+  fate = undefined
   await confirm.dblclick({ delay: 100 })
   await expect(dialog).toContainText('The settings hold now.')
   await expect(alert).toHaveCount(0)
   expect(sent).toBe(3)
+})
+
+test('after a lost response, trying again continues the work, or is not offered', async ({ page, broker }) => {
+  await broker.api('POST', '/v1/config/apply', { channels: { cut: {}, 'cut.copies': {} } })
+  await broker.publish('cut', { payload: 1 }, { payload: 2 }, { payload: 3 })
+  await broker.fail('cut', 2, { action: 'deadLetter' })
+  const dialog = page.getByRole('dialog')
+  const confirm = dialog.locator('[type=submit]')
+  const start = async (name: string, cut?: string) => {
+    await page.getByRole('button', { name }).click()
+    if (cut) {
+      await page.route(cut, (route) =>
+        route.request().postDataJSON()?.dryRun || route.request().method() === 'GET'
+          ? route.fallback()
+          : route.fetch().then(() => route.abort()),
+      )
+    }
+    await confirm.click()
+  }
+  const copies = async () => (await broker.api('GET', '/v1/channels/cut.copies')).counts.ready
+
+  await page.goto('/dead-letters?channel=cut')
+  await start('Purge all', '**/dead-letters/purge')
+  await expect(dialog).toContainText('The outcome is unknown.')
+  await page.unrouteAll()
+  await broker.fail('cut', 1, { action: 'deadLetter' })
+  await confirm.click()
+  await expect(dialog).toContainText('0 dead letters purged.')
+
+  await page.goto('/republish?source=cut&target=cut.copies&rate=1')
+  await start('Start the republish')
+  await expect(dialog.getByRole('status')).toContainText('1 of 3')
+  await dialog.getByRole('button', { name: 'Stop' }).click()
+  await dialog.getByRole('button', { name: 'Try again' }).click()
+  await expect(dialog).toContainText('3 messages republished.')
+  expect(await copies()).toBe(3)
+
+  // Without its ID, a republish cannot be resumed.
+  await page.goto('/republish?source=cut&target=cut.copies')
+  await start('Start the republish', '**/v1/republishes')
+  await expect(dialog).toContainText('The outcome is unknown.')
+  await expect(dialog.locator('footer').getByRole('button')).toHaveText(['Close'])
+  expect(await copies()).toBe(6)
 })
 
 test('a running command keeps its dialog, and the next one begins with the form', async ({ page, broker }) => {

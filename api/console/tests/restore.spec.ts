@@ -18,8 +18,10 @@ test('a purge is undone: only its messages, in order, without copies, and not tw
   await runCommand(page, 'Restore 5 messages', '5 messages will be restored', '5 messages restored')
   await dialog.getByRole('button', { name: 'Close' }).click()
   await page.getByLabel(/^Select event/).check()
-  await runCommand(page, 'Restore 5 messages', '5 left out: restored or republished before', '0 messages restored')
-  await dialog.getByRole('button', { name: 'Close' }).click()
+  await page.getByRole('button', { name: 'Restore 5 messages' }).click()
+  await expect(dialog).toContainText('5 left out: restored or republished before')
+  await expect(dialog.getByRole('button', { name: 'Restore 0 messages' })).toBeDisabled()
+  await dialog.getByRole('button', { name: 'Cancel' }).click()
 
   const { deliveries } = await broker.api('POST', '/v1/queues/undo/poll', { max: 20 })
   expect(deliveries.map((d: { payload: number }) => d.payload)).toEqual([7, 1, 2, 3, 4, 5])
@@ -33,17 +35,17 @@ test('a purge is undone: only its messages, in order, without copies, and not tw
 })
 
 test('cancelled messages are counted before, and restored together or alone', async ({ page, broker }) => {
-  await broker.api('PUT', '/v1/channels/regret', {})
+  await broker.api('PUT', '/v1/channels/regret', { mode: 'fifo' })
   const [bob] = await broker.publish('regret', ...['bob', 'ann', 'ann'].map((routingKey) => ({ routingKey, payload: 1 })))
   const dialog = page.getByRole('dialog')
   await page.goto('/channels/regret')
   await page.getByRole('button', { name: 'Cancel by key' }).click()
   await dialog.getByLabel('Routing key').fill('ann')
-  await expect(dialog).toContainText('This key has 2 waiting messages now.')
+  await expect(dialog).toContainText(/This key has 2 waiting messages now.*behind the newer messages/)
   await expect(dialog.getByRole('button')).toHaveText(['Go back', 'Cancel by key'])
   await dialog.getByRole('button', { name: 'Cancel by key' }).click()
   await dialog.getByRole('link', { name: 'Undo' }).click()
-  await runCommand(page, 'Restore 2 messages', '2 messages will be restored', '2 messages restored')
+  await runCommand(page, 'Restore 2 messages', /2 messages will be restored.*behind the newer messages/, '2 messages restored')
 
   await page.goto(`/messages/${bob}`)
   await runCommand(page, 'Cancel message', 'Go back', 'It has left regret.')

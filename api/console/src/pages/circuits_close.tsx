@@ -169,7 +169,8 @@ function resultOf({ closed, busy, messages, expired, remaining, warning, wouldEx
     <Note kind={remaining + expired + busy + wouldExpire > 0 ? 'warn' : 'good'}>
       {many(closed, 'circuit')} closed, {many(messages, 'dead letter')} recovered.
       {expired > 0 && ` ${many(expired, 'message')} expired instead.`}
-      {remaining > 0 && ` ${many(remaining, 'dead letter stays', 'dead letters stay')}, and newer messages overtake ${remaining === 1 ? 'it' : 'them'}.`}
+      {remaining > 0 &&
+        ` ${many(remaining, 'dead letter stays', 'dead letters stay')}, and newer messages overtake ${remaining === 1 ? 'it' : 'them'}.`}
       {warning && ` ${warning}`}
       {wouldExpire > 0 && ` ${staysOpen(wouldExpire)}`}
       {busy > 0 && ` ${many(busy, 'circuit stays', 'circuits stay')} open, because a transaction holds the key. Try again.`}

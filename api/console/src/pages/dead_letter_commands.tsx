@@ -39,7 +39,9 @@ function selectionOf({ chosen: { channel: _, ...filter } = {}, ids }: Selection,
     return { ids }
   }
   const key = filter.routingKey === '' ? { routingKey: undefined, withoutKey: true } : {}
-  return diedBefore || Object.keys(filter).length > 0 ? { all: undefined, filter: { ...filter, ...key, diedBefore } } : { all: true }
+  return diedBefore || Object.keys(filter).length > 0
+    ? { all: undefined, filter: { ...filter, ...key, diedBefore } }
+    : { all: true }
 }
 
 const recovering = { to: '', closeCircuits: true, renewTtl: false, letExpire: false, overtake: false }
@@ -48,13 +50,17 @@ type Recovering = typeof recovering & { selection: Selection }
 
 function recoveryOf({ selection, to, overtake, ...closing }: Recovering) {
   const body = { ...selectionOf(selection), to: to || undefined, ...(closing.closeCircuits ? closing : { overtake }) }
-  return dryRun(recover, { path: { name: selection.queue }, body }, {
-    bound: ({ preview }) => ({
-      ...selectionOf(selection, preview?.countedAt),
-      openedBefore: closing.closeCircuits ? preview?.countedAt : undefined,
-    }),
-    moves: closing.closeCircuits ? `${laterDeadLetters} ${laterCircuits}` : laterDeadLetters,
-  })
+  return dryRun(
+    recover,
+    { path: { name: selection.queue }, body },
+    {
+      bound: ({ preview }) => ({
+        ...selectionOf(selection, preview?.countedAt),
+        openedBefore: closing.closeCircuits ? preview?.countedAt : undefined,
+      }),
+      moves: closing.closeCircuits ? `${laterDeadLetters} ${laterCircuits}` : laterDeadLetters,
+    },
+  )
 }
 
 /** Sends dead letters back to their queue, or to another channel. */
@@ -130,7 +136,9 @@ function Recovery({ of: plan, values, box }: { of: DryRun<typeof recover> } & Fo
       {!!preview?.circuits && (
         <label>
           <input type="checkbox" {...box('closeCircuits')} /> Close{' '}
-          {preview.circuits === 1 ? 'the circuit of the routing key' : `the ${many(preview.circuits, 'circuit')} of their routing keys`}
+          {preview.circuits === 1
+            ? 'the circuit of the routing key'
+            : `the ${many(preview.circuits, 'circuit')} of their routing keys`}
           <br />
           {closeCircuits && byClosing > 0 && (
             <small>
@@ -179,10 +187,14 @@ export function Purge({ label, disabled, done, ...selection }: Props) {
       stoppable
       fields={selection}
       preview={({ values }) =>
-        dryRun(purge, { path: { name: queue }, body: selectionOf(values) }, {
-          bound: ({ preview }) => selectionOf(values, preview?.countedAt),
-          moves: laterDeadLetters,
-        })
+        dryRun(
+          purge,
+          { path: { name: queue }, body: selectionOf(values) },
+          {
+            bound: ({ preview }) => selectionOf(values, preview?.countedAt),
+            moves: laterDeadLetters,
+          },
+        )
       }
       run={async ({ shown, ...run }) => {
         const result = await inSteps(purge, shown.request, run, {
@@ -219,8 +231,8 @@ function Purging({ of: { purged, preview } }: { of: Schemas['PurgeDeadLettersRes
       </p>
       {!!preview?.circuits && (
         <Note kind="warn">
-          The purge closes no circuit. The remaining messages of a blocked routing key are delivered without the purged ones, after
-          a successful probe or when you close its circuit.
+          The purge closes no circuit. The remaining messages of a blocked routing key are delivered without the purged ones,
+          after a successful probe or when you close its circuit.
         </Note>
       )}
     </>
@@ -262,8 +274,8 @@ function resultOf(
       )}
       {kept > 0 && (
         <p>
-          {many(kept, 'dead letter stays', 'dead letters stay')}, because the forwarding queue has kept its own copy.
-          Use Recover there.
+          {many(kept, 'dead letter stays', 'dead letters stay')}, because the forwarding queue has kept its own copy. Use Recover
+          there.
         </p>
       )}
       {others > 0 && (

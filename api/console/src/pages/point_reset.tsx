@@ -102,7 +102,9 @@ function Plan({ of: plan, point, from }: { of: Previewed<Planned>; point: Point;
           {missed > 0 && <p>{`The readers miss ${exact ? '' : 'up to '}${many(missed, 'message')}.`}</p>}
           {again + missed === 0 && !point.lost && <p>The readers get no message again, and miss none.</p>}
           {again > 0 && <Rewind of={point} />}
-          {body.forwardOnly && <p>The point goes to offset {count(Number(body.from))}, unless its readers have passed that by then.</p>}
+          {body.forwardOnly && (
+            <p>The point goes to offset {count(Number(body.from))}, unless its readers have passed that by then.</p>
+          )}
           <NextMessages of={messages} empty={`No message for the readers closely follows offset ${count(next)}.`} />
           {!body.keepAhead && <p>{disconnected(point)}</p>}
         </>

@@ -133,8 +133,8 @@ function Relieve({ of, verb }: { of: Consumer; verb: 'release' | 'disconnect' })
         <>
           <p>
             It holds {many((chosen ? connections.find(({ client }) => client === chosen) : of)?.inFlight ?? 0, 'message')} now.
-            All that it holds when you confirm go back to the queue, and the attempts do not count. A handler that cannot be cancelled may still finish its
-            message.
+            All that it holds when you confirm go back to the queue, and the attempts do not count. A handler that cannot be
+            cancelled may still finish its message.
           </p>
           <p>
             {release

@@ -155,10 +155,14 @@ function RetryNow({ of: { name, counts } }: { of: Schemas['Channel'] }) {
       load={loadOf(name)}
       fields={{ routingKey: '' }}
       preview={({ values: { routingKey } }) =>
-        dryRun(retry, { path: { name }, body: { routingKey: routingKey || undefined } }, {
-          bound: ({ countedAt }) => ({ failedBefore: countedAt }),
-          moves: 'Messages that fail after its first count keep their backoff.',
-        })
+        dryRun(
+          retry,
+          { path: { name }, body: { routingKey: routingKey || undefined } },
+          {
+            bound: ({ countedAt }) => ({ failedBefore: countedAt }),
+            moves: 'Messages that fail after its first count keep their backoff.',
+          },
+        )
       }
       run={async ({ shown, ...run }) => {
         const { retried } = await inSteps(retry, shown.request, run, {
@@ -205,7 +209,8 @@ function removal<R extends { toId?: number; inFlight?: number }>(removed: (plan:
   return {
     bound: ({ toId }: R) => ({ toId }),
     outgrows: (now: R, shown: R) => removed(now) > removed(shown) + (shown.inFlight ?? 0),
-    moves: 'Messages that arrive after its first count stay. One in flight is removed if it returns to the queue before you confirm.',
+    moves:
+      'Messages that arrive after its first count stay. One in flight is removed if it returns to the queue before you confirm.',
   }
 }
 
@@ -220,7 +225,11 @@ function CancelKey({ queue }: { queue: string }) {
       fields={{ routingKey: '' }}
       preview={({ values: { routingKey } }) =>
         routingKey
-          ? dryRun('/v1/queues/{name}/cancel', { path: { name: queue }, body: { routingKey } }, removal((plan: Schemas['CancelResult']) => plan.cancelled))
+          ? dryRun(
+              '/v1/queues/{name}/cancel',
+              { path: { name: queue }, body: { routingKey } },
+              removal((plan: Schemas['CancelResult']) => plan.cancelled),
+            )
           : undefined
       }
       run={async ({ shown }) => {
@@ -247,7 +256,7 @@ function CancelKey({ queue }: { queue: string }) {
             <input {...field('routingKey')} required />
           </Field>
           {routingKey && <Waiting of={preview} />}
-<OrderAfterRestore queue={queue} />
+          <OrderAfterRestore queue={queue} />
         </>
       )}
     </Command>
@@ -277,7 +286,13 @@ function Purge({ of: { name, counts } }: { of: Schemas['Channel'] }) {
       title={`Purge ${name}`}
       danger
       disabled={!counts?.ready && !counts?.delayed && !counts?.openCircuits}
-      preview={() => dryRun('/v1/queues/{name}/purge', { path: { name } }, removal((plan: Schemas['PurgeResult']) => plan.purged))}
+      preview={() =>
+        dryRun(
+          '/v1/queues/{name}/purge',
+          { path: { name } },
+          removal((plan: Schemas['PurgeResult']) => plan.purged),
+        )
+      }
       run={async ({ shown }) => {
         const { purged, warning, event } = await call('post', '/v1/queues/{name}/purge', shown.request)
         return withWarning(
@@ -289,7 +304,12 @@ function Purge({ of: { name, counts } }: { of: Schemas['Channel'] }) {
         )
       }}
     >
-      {({ preview }) => (<><Purging of={preview} /><OrderAfterRestore queue={name} /></>)}
+      {({ preview }) => (
+        <>
+          <Purging of={preview} />
+          <OrderAfterRestore queue={name} />
+        </>
+      )}
     </Command>
   )
 }

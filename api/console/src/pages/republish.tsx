@@ -41,7 +41,9 @@ export default function Republish() {
     newer: keepsOrder ? newerChoices.find((choice) => choice === newer) : undefined,
   }
   const [times, setTimes] = useState(0) // incremented to renew the preview of the same request
-  const plan = source && target && channel.isFetched && <Plan key={`${query} ${times}`} of={{ source, target, ...request }} times={times} />
+  const plan = source && target && channel.isFetched && (
+    <Plan key={`${query} ${times}`} of={{ source, target, ...request }} times={times} />
+  )
   return (
     <Page
       title="Republish"
@@ -148,7 +150,11 @@ function Plan({ of: body, times }: { of: Schemas['RepublishRequest']; times: num
 }
 
 /** Keeps the range of a plan. A recall can still grow within it, as it leaves out the messages that wait in its target. */
-function previewOf(body: Schemas['RepublishRequest'], first: Schemas['Republish'], begun: boolean): Preview<Schemas['Republish']> {
+function previewOf(
+  body: Schemas['RepublishRequest'],
+  first: Schemas['Republish'],
+  begun: boolean,
+): Preview<Schemas['Republish']> {
   const canGrow = !!first.waiting && !begun
   return {
     key: body,
@@ -341,7 +347,20 @@ function List() {
                   <ChannelLink name={r.target} />
                 </td>
                 <td class="number">{count(r.messages)}</td>
-                <td>{r.finished ? 'finished' : r.stalled ? (<>stopped or waiting <small>last progress <Ago at={r.changedAt} /></small></>) : 'running'}</td>
+                <td>
+                  {r.finished ? (
+                    'finished'
+                  ) : r.stalled ? (
+                    <>
+                      stopped or waiting{' '}
+                      <small>
+                        last progress <Ago at={r.changedAt} />
+                      </small>
+                    </>
+                  ) : (
+                    'running'
+                  )}
+                </td>
                 <td>
                   <Ago at={r.startedAt} />
                 </td>
@@ -355,7 +374,8 @@ function List() {
                       run={async (run) => resultOf(await resume(r.id, run))}
                     >
                       <p>
-                        It goes on where it stopped. No message is missed or repeated. If it still runs elsewhere, that run stops, and you can stop this one here.
+                        It goes on where it stopped. No message is missed or repeated. If it still runs elsewhere, that run stops,
+                        and you can stop this one here.
                       </p>
                     </Command>
                   )}

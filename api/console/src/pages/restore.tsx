@@ -34,11 +34,15 @@ export function Restore({ queue, of, done, ...button }: RestoreProps) {
       stoppable
       fields={{ ...of, repeat: false }}
       preview={({ values }) =>
-        dryRun(route, { path: { name: queue }, body: values }, {
-          bound: () => ({}), // the events or IDs are one
-          outgrows: (now, shown) => now.restored > shown.restored,
-          label: values.events && (({ restored }) => `Restore ${many(restored, 'message')}`),
-        })
+        dryRun(
+          route,
+          { path: { name: queue }, body: values },
+          {
+            bound: () => ({}), // the events or IDs are one
+            outgrows: (now, shown) => now.restored > shown.restored,
+            label: values.events && (({ restored }) => `Restore ${many(restored, 'message')}`),
+          },
+        )
       }
       once={({ values }) => values.repeat}
       run={async ({ values: { repeat }, shown, ...run }) => {

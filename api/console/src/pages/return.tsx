@@ -27,10 +27,14 @@ export function useHoldsFailures({ name, mode, counts }: Schemas['Channel']): bo
 const route = '/v1/queues/{name}/dead-letters/return'
 
 function planOf(name: string, body: Schemas['ReturnRequest']) {
-  return dryRun(route, { path: { name }, body }, {
-    bound: ({ toId }) => ({ toId }),
-    moves: `Messages that reach ${name} after its first count stay there.`,
-  })
+  return dryRun(
+    route,
+    { path: { name }, body },
+    {
+      bound: ({ toId }) => ({ toId }),
+      moves: `Messages that reach ${name} after its first count stay there.`,
+    },
+  )
 }
 
 /** Runs a return that may take many steps. With to, it is a move. */
@@ -118,7 +122,9 @@ export function MoveOne({ of: { channel: name, messageId, state } }: { of: Schem
       label="Move"
       title={`Move message ${messageId}`}
       fields={{ to: '' }}
-      run={async ({ values: { to } }) => resultOf(await call('post', route, { path: { name }, body: { ids: [messageId], to } }), 'moved')}
+      run={async ({ values: { to } }) =>
+        resultOf(await call('post', route, { path: { name }, body: { ids: [messageId], to } }), 'moved')
+      }
     >
       {({ values: { to }, set }) => (
         <>

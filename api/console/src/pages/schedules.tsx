@@ -179,25 +179,29 @@ function RunNow({ of }: { of: Schedule }) {
         return withWarning(result, warningOf(published, kind))
       }}
     >
-      {({ preview }) => (<Response of={preview}>{(current) => (
-        <>
-          <p>
-            This publishes the schedule's message to {current.channel} once.
-            {current.paused
-              ? ' The schedule stays paused.'
-              : current.next[0] && ` The next run stays at ${moment(current.next[0])}.`}
-          </p>
-          {lastRun && ['waiting', 'running', 'retrying'].includes(lastRun.outcome) && (
-            <Note kind="warn">The last run has not finished. This one comes in addition to it.</Note>
+      {({ preview }) => (
+        <Response of={preview}>
+          {(current) => (
+            <>
+              <p>
+                This publishes the schedule's message to {current.channel} once.
+                {current.paused
+                  ? ' The schedule stays paused.'
+                  : current.next[0] && ` The next run stays at ${moment(current.next[0])}.`}
+              </p>
+              {lastRun && ['waiting', 'running', 'retrying'].includes(lastRun.outcome) && (
+                <Note kind="warn">The last run has not finished. This one comes in addition to it.</Note>
+              )}
+              {lastRun?.outcome === 'unroutable' && (
+                <Note kind="warn">
+                  The last run was unroutable. Check the links of <ChannelLink name={lastRun.channel} /> first.
+                </Note>
+              )}
+              <Content of={current} />
+            </>
           )}
-          {lastRun?.outcome === 'unroutable' && (
-            <Note kind="warn">
-              The last run was unroutable. Check the links of <ChannelLink name={lastRun.channel} /> first.
-            </Note>
-          )}
-          <Content of={current} />
-        </>
-      )}</Response>)}
+        </Response>
+      )}
     </Command>
   )
 }

@@ -55,7 +55,9 @@ function ChangePolicy({ name }: { name: string }) {
       load={load}
       fields={({ policy }) => fieldsOf(policy)}
       edits
-      preview={({ changes }) => planOf(changes, async (signal) => ({ channels: { [name]: specOf(await load(signal), changes) } }))}
+      preview={({ changes }) =>
+        planOf(changes, async (signal) => ({ channels: { [name]: specOf(await load(signal), changes) } }))
+      }
       run={async ({ changes }) => {
         const { warning } = await call('patch', '/v1/channels/{name}', { path, body: { policy: patchOf(changes) } })
         return withWarning('The settings hold now.', warning)

@@ -300,21 +300,21 @@ function Create({ stream }: { stream: string }) {
       }}
     >
       {({ values: { from }, preview, set, field, box }) => (
-          <>
-            <Field name="Name">
-              <input required maxLength={255} {...field('point')} />
-            </Field>
-            <Field
-              name="Partitions"
-              hint="With more than one, the members of a group share the stream by routing key. You can multiply the number later."
-            >
-              <input type="number" min="1" max="64" required {...field('partitions')} />
-            </Field>
-            <SingleActive box={box} />
-            <Place name="Begin at" value={from} onChange={(from) => set({ from })} />
-            {from && <FirstMessages stream={stream} of={preview} />}
-          </>
-        )}
+        <>
+          <Field name="Name">
+            <input required maxLength={255} {...field('point')} />
+          </Field>
+          <Field
+            name="Partitions"
+            hint="With more than one, the members of a group share the stream by routing key. You can multiply the number later."
+          >
+            <input type="number" min="1" max="64" required {...field('partitions')} />
+          </Field>
+          <SingleActive box={box} />
+          <Place name="Begin at" value={from} onChange={(from) => set({ from })} />
+          {from && <FirstMessages stream={stream} of={preview} />}
+        </>
+      )}
     </Command>
   )
 }

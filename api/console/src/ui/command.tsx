@@ -26,7 +26,12 @@ export function withWarning(result: ComponentChildren, warning: string | undefin
 }
 
 /** A button that opens the dialog of a command. It is unavailable in point-in-time views. */
-export function Command<F extends object, S = undefined, P = undefined>({ allowed, disabled, over, ...dialog }: CommandProps<F, S, P>) {
+export function Command<F extends object, S = undefined, P = undefined>({
+  allowed,
+  disabled,
+  over,
+  ...dialog
+}: CommandProps<F, S, P>) {
   const [query] = useSearchParams()
   const session = useContext(Session)
   const setDialog = useContext(SetDialog)

@@ -236,7 +236,12 @@ export function planOf(key: unknown, build: (signal: AbortSignal) => Promise<Sch
       }
     },
     outgrows: differsIn(({ changes }: Planned) =>
-      changes?.map(({ action, name, settings, refused }) => [action, name, settings, [refused ?? []].flat().map(({ code }) => code)]),
+      changes?.map(({ action, name, settings, refused }) => [
+        action,
+        name,
+        settings,
+        [refused ?? []].flat().map(({ code }) => code),
+      ]),
     ),
   }
 }
@@ -279,32 +284,36 @@ export function Plan({ of: plan, creates }: { of: Previewed<Planned>; creates?: 
         </Note>
       ) : (
         <Response of={plan}>
-          {(shown) => !shown.changes ? <p class="quiet">You lack the rights for a preview.</p> : (
-            <>
-              {changes
-                .filter(({ action }) => action === 'create')
-                .map(({ kind, name }) => (
-                  <p key={name}>
-                    New {kind}: <code>{name}</code>
-                  </p>
-                ))}
-              <Table
-                label="What changes"
-                head={['Setting', 'Now', 'Then']}
-                empty={changes.length === 0 && 'This changes nothing.'}
-              >
-                {settings.map(({ setting, from, to }) => (
-                  <tr key={setting}>
-                    <td>
-                      <code>{setting}</code>
-                    </td>
-                    <td>{write(from)}</td>
-                    <td>{write(to)}</td>
-                  </tr>
-                ))}
-              </Table>
-            </>
-          )}
+          {(shown) =>
+            !shown.changes ? (
+              <p class="quiet">You lack the rights for a preview.</p>
+            ) : (
+              <>
+                {changes
+                  .filter(({ action }) => action === 'create')
+                  .map(({ kind, name }) => (
+                    <p key={name}>
+                      New {kind}: <code>{name}</code>
+                    </p>
+                  ))}
+                <Table
+                  label="What changes"
+                  head={['Setting', 'Now', 'Then']}
+                  empty={changes.length === 0 && 'This changes nothing.'}
+                >
+                  {settings.map(({ setting, from, to }) => (
+                    <tr key={setting}>
+                      <td>
+                        <code>{setting}</code>
+                      </td>
+                      <td>{write(from)}</td>
+                      <td>{write(to)}</td>
+                    </tr>
+                  ))}
+                </Table>
+              </>
+            )
+          }
         </Response>
       )}
     </section>

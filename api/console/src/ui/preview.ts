@@ -97,7 +97,11 @@ interface Bounded<P extends Post> extends Omit<Preview<DryRun<P>>, 'key' | 'ask'
 }
 
 /** Previews a command by sending it as a dry run. */
-export function dryRun<P extends WithDryRun>(path: P, input: Input<P, 'post'>, { bound, ...more }: Bounded<P>): Preview<DryRun<P>> {
+export function dryRun<P extends WithDryRun>(
+  path: P,
+  input: Input<P, 'post'>,
+  { bound, ...more }: Bounded<P>,
+): Preview<DryRun<P>> {
   const adding = (request: Input<P, 'post'>, fields: object) => ({
     ...request,
     body: { ...(request as { body?: object }).body, ...fields },
@@ -105,7 +109,7 @@ export function dryRun<P extends WithDryRun>(path: P, input: Input<P, 'post'>, {
   return {
     ...more,
     key: [path, input],
-    ask: async (signal, earlier) => {
+    ask: async (signal, earlier?: { request: Input<P, 'post'> }) => {
       const counted = await call('post', path, adding(earlier?.request ?? input, { dryRun: true }), { signal })
       return Object.assign(counted as Output<P, 'post'> & object, { request: earlier?.request ?? adding(input, bound(counted)) })
     },

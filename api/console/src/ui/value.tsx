@@ -25,7 +25,9 @@ export function ChannelLink({ name }: { name: string }) {
 export function UndoLink({ queue, reason, event }: { queue: string; reason?: string; event?: number }) {
   const may = useRights()
   const query = { tab: 'purged', reason, undo: event }
-  return !!event && may('recover', queue) && may('read', queue) && <Link href={address(channelPath(queue), { query })}>Undo…</Link>
+  return (
+    !!event && may('recover', queue) && may('read', queue) && <Link href={address(channelPath(queue), { query })}>Undo…</Link>
+  )
 }
 
 /** Some channels in a sentence: orders, invoices and 7 more. */
