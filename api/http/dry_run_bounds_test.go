@@ -39,7 +39,7 @@ func TestRemovalsLeaveLaterMessages(t *testing.T) {
 
 		restored := preview[api.RestoreResult](s, path+"/restore", fmt.Sprintf(`"events":[%d,%d]`, cancelled.Event, purged.Event))
 		require.EqualValues(t, 4, restored.Restored, mode)
-		left := s.poll(mode, 10)
+		left := s.poll(mode, 2)
 		require.ElementsMatch(t, []domain.MessageID{first + 4, first + 5}, []domain.MessageID{left[0].MessageID, left[1].MessageID}, mode)
 	}
 
@@ -61,8 +61,9 @@ func TestRetriesAndReturnsLeaveLaterFailures(t *testing.T) {
 	s.declare("errors", `{}`)
 	s.declare("q", `{"policy":{"retry":{"baseDelay":"1h"},"deadLetterTo":"errors","deadLetterKeep":false}}`)
 	fail := func() {
-		s.publish("q", keyed("a b"))
+		s.publish("q", keyed("a"))
 		s.must(200, "POST", "/v1/queues/q/nack", `{"receipts":`+receipts(s.poll("q", 1)...)+`}`)
+		s.publish("q", keyed("b"))
 		s.settleNext("q", 1, "nack", rejection)
 	}
 	const retry, returns = "/v1/queues/q/retry", "/v1/queues/errors/dead-letters/return"

@@ -103,10 +103,10 @@ func TestDryRunsOfCircuitsAndRemovals(t *testing.T) {
 		{`"routingKeys":["bob","bob","dan"],"recover":false`, api.CloseCircuitsResult{Closed: 1, Remaining: 3}},
 		{`"allPages":true`, api.CloseCircuitsResult{Closed: 2, Messages: 6}},
 	} {
-		said := preview[api.CloseCircuitsResult](s, path, step.fields)
+		said, did := confirm[api.CloseCircuitsResult](s, path, step.fields)
 		said.CountedAt = nil
 		require.Equal(t, step.want, said)
-		require.Equal(t, step.want, read[api.CloseCircuitsResult](s.must(200, "POST", path, "{"+step.fields+"}")))
+		require.Equal(t, step.want, did)
 	}
 
 	s.declare("q", `{"policy":{"retry":{"baseDelay":"1h"}}}`)
@@ -220,8 +220,10 @@ func TestCloseThatEndsOnAnOlderMessage(t *testing.T) {
 	require.Equal(t, domain.WouldExpire, s.must(409, "POST", "/v1/queues/f/circuits/ann/close", "").problem().Code)
 
 	want := api.CloseCircuitsResult{Closed: 1, Messages: 1, WouldExpire: 4}
-	require.Equal(t, want, preview[api.CloseCircuitsResult](s, closeAll, `"allPages":true`))
-	require.Equal(t, want, read[api.CloseCircuitsResult](s.must(200, "POST", closeAll, `{"allPages":true}`)))
+	said, did := confirm[api.CloseCircuitsResult](s, closeAll, `"allPages":true`)
+	said.CountedAt = nil
+	require.Equal(t, want, said)
+	require.Equal(t, want, did)
 
 	for _, step := range []struct {
 		fields string

@@ -1,7 +1,7 @@
 // What holds for the dialogs of all commands. A new one needs an entry in dialogsOf.
 
 import type { Locator, Page } from '@playwright/test'
-import { type Broker, expect, hold, phone, test } from './broker'
+import { type Broker, expect, hold, phone, runCommand, test } from './broker'
 import { dialogsInSource, having } from './source'
 
 interface Visit {
@@ -231,7 +231,7 @@ async function check(page: Page, broker: Broker, { button, row, edit, result }: 
   await opener.click()
   await expect(confirm).toBeEnabled()
   if (!props.includes('preview')) {
-    const asked = (await page.requests()).filter((sent) => !before.has(sent) && /\/v1\/(?!channels\?)/.test(sent.url()))
+    const asked = (await page.requests()).filter((sent) => !before.has(sent) && /\/v1\/(?!channels\?|log\/identity)/.test(sent.url()))
     expect(asked.length, 'what a dialog asks the broker is its load or its preview').toBeLessThanOrEqual(
       Number(props.includes('load')),
     )
@@ -369,6 +369,30 @@ test('after a lost response, trying again continues the work, or is not offered'
   await expect(dialog).toContainText('The outcome is unknown.')
   await expect(dialog.locator('footer').getByRole('button')).toHaveText(['Close'])
   expect(await copies()).toBe(6)
+})
+
+test('a recovery past a circuit needs a choice, and a user who may not read gets no Undo', async ({ page, own: broker }) => {
+  await broker.api('PUT', '/v1/channels/held', { mode: 'fifo' })
+  const [, last] = await broker.publish('held', { routingKey: 'ann', payload: 1 }, { routingKey: 'ann', payload: 2 })
+  await broker.fail('held', 1, { action: 'deadLetter' })
+  const dialog = page.getByRole('dialog')
+  const confirm = dialog.locator('[type=submit]')
+  await page.goto(`${broker.url}/messages/${last}`)
+  await page.getByRole('button', { name: 'Recover' }).click()
+  await dialog.getByLabel('Close the circuit').uncheck()
+  await expect(dialog).toContainText('This would overtake')
+  await expect(confirm).toBeDisabled()
+  await dialog.getByLabel('Let the selection overtake').check()
+  await confirm.click()
+  await expect(dialog).toContainText('1 dead letter recovered.')
+
+  broker.token = (await broker.api('POST', '/v1/users', { name: 'ann', role: 'admin', token: true })).token
+  const permissions = [{ rights: ['recover'], channels: 'held' }]
+  const { token } = await broker.api('POST', '/v1/users', { name: 'bob', role: 'application', permissions, token: true })
+  await page.request.post(`${broker.url}/v1/session`, { headers: { Authorization: `Bearer ${token}` } })
+  await page.goto(`${broker.url}/channels/held`)
+  await runCommand(page, 'Purge', 'now 1.', '1 message left the queue.')
+  await expect(dialog.getByRole('link')).toHaveCount(0)
 })
 
 test('a running command keeps its dialog, and the next one begins with the form', async ({ page, broker }) => {

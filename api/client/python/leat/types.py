@@ -205,15 +205,21 @@ class CancelRequest(TypedDict):
     """whether to count the messages only, and change nothing"""
     routingKey: str
     """must not be empty"""
+    toId: NotRequired[int]
+    """only messages up to this id, such as the toId of a dry run; default: all"""
 
 
 class CancelResult(TypedDict):
     cancelled: int
     """number of messages that were removed, including those that a circuit held; 0 if none was waiting"""
+    event: NotRequired[int]
+    """position of the last message.purged event of the command; absent if it has removed nothing"""
     held: NotRequired[int]
     """only in a dry run: those of them that circuits hold"""
     inFlight: NotRequired[int]
     """number of the key's messages that were left, because consumers have them; not counted by a transaction that also publishes to the queue"""
+    toId: NotRequired[int]
+    """only in a dry run: as toId, it keeps the command from taking later messages"""
     warning: NotRequired[str]
     """present if inFlight is"""
 
@@ -448,6 +454,8 @@ class CloseCircuitsRequest(TypedDict):
     """close even if the key's newest message expires while an older one is delivered; without this or renewTtl, that fails with would_expire"""
     limit: NotRequired[int]
     """most circuits of a page; default 100"""
+    openedBefore: NotRequired[str]
+    """only circuits that were opened before this time, such as the countedAt of a dry run. Opening one again by hand counts, but a failed probe does not"""
     recover: NotRequired[bool]
     """default true: the key's failed and held messages return to the queue, in order and before newer messages; false abandons them, as skipped dead letters"""
     renewTtl: NotRequired[bool]
@@ -461,6 +469,8 @@ class CloseCircuitsResult(TypedDict):
     """circuits that stay as they were, because an open transaction holds their routing key"""
     closed: int
     """circuits that were closed"""
+    countedAt: NotRequired[str]
+    """only in a dry run: as openedBefore, it keeps the command from closing later circuits"""
     expired: int
     """messages that have expired instead, because their TTL had ended"""
     messages: int
@@ -714,9 +724,11 @@ class DeadLettersPreview(TypedDict):
     circuits: int
     """circuits that block some of them"""
     countedAt: str
-    """as filter.diedBefore, it keeps the command from selecting later dead letters"""
+    """as filter.diedBefore and openedBefore, it keeps the command from taking later dead letters and circuits"""
     nextExpiryAt: NotRequired[str]
     """when the TTL of the next message ends that those circuits hold"""
+    overtaking: NotRequired[int]
+    """in a recovery by ids: circuits whose earlier dead letters the messages would pass, which needs overtake"""
     selected: int
     skipped: int
     """those that a FIFO key has gone on without, and that the command would take"""
@@ -2136,6 +2148,8 @@ PointStart = TypedDict(
     {
         # epoch of the offset; the request is refused if the stream has another epoch now
         "epoch": "NotRequired[int]",
+        # leave the point as it is if it has passed from; if only some of its partitions have, that fails with point_moved
+        "forwardOnly": "NotRequired[bool]",
         # new start offset: earliest, latest, an offset, or a time (RFC 3339) that is not in the future
         "from": "str",
         # only with earliest: move the partitions that retention has overtaken, and leave the others where they are
@@ -2450,6 +2464,8 @@ class PurgeDeadLettersRequest(TypedDict):
 
 
 class PurgeDeadLettersResult(TypedDict):
+    event: NotRequired[int]
+    """position of the last message.purged event of the command; absent if it has removed nothing"""
     failed: list[FailedMessage]
     """with ids: messages that stay as they were, and why"""
     position: int
@@ -2464,15 +2480,21 @@ class PurgeDeadLettersResult(TypedDict):
 class PurgeRequest(TypedDict):
     dryRun: NotRequired[bool]
     """whether to count the messages only, and change nothing"""
+    toId: NotRequired[int]
+    """only messages up to this id, such as the toId of a dry run; default: all"""
 
 
 class PurgeResult(TypedDict):
+    event: NotRequired[int]
+    """position of the last message.purged event of the command; absent if it has removed nothing"""
     held: NotRequired[int]
     """only in a dry run: those of them that circuits hold"""
     inFlight: NotRequired[int]
     """number of messages that were left, because consumers have them"""
     purged: int
     """number of messages that were removed, including those that circuits held"""
+    toId: NotRequired[int]
+    """only in a dry run: as toId, it keeps the command from taking later messages"""
     warning: NotRequired[str]
     """present if messages were left in flight"""
 
@@ -2673,6 +2695,8 @@ class RecoverRequest(TypedDict):
     """dead letters to recover, even if the circuit of their key is not closed"""
     letExpire: NotRequired[bool]
     """with closeCircuits: close a circuit even if the newest message of its key expires while an older one is delivered"""
+    openedBefore: NotRequired[str]
+    """with closeCircuits: close only circuits that were opened before this time, such as the countedAt of a dry run"""
     overtake: NotRequired[bool]
     """with ids: let a message pass earlier dead letters of its FIFO key, which its circuit may deliver after it; otherwise that fails with would_overtake"""
     renewTtl: NotRequired[bool]
@@ -2837,6 +2861,8 @@ Republish = TypedDict(
         "skipLinks": "NotRequired[bool]",
         "skipRecalled": "NotRequired[bool]",
         "source": "str",
+        # it has made no progress for 5 seconds: it has stopped, or waits for room or for a lock
+        "stalled": "NotRequired[bool]",
         "startedAt": "str",
         # messages that a recall left out, because it also selects a later run of them
         "superseded": "NotRequired[int]",
@@ -2995,11 +3021,15 @@ class Retry(TypedDict):
 class RetryNowRequest(TypedDict):
     dryRun: NotRequired[bool]
     """whether to count the messages only, and change nothing"""
+    failedBefore: NotRequired[str]
+    """only messages whose last attempt failed before this time, such as the countedAt of a dry run"""
     routingKey: NotRequired[str]
     """only messages with this routing key, which must not be empty; default: all"""
 
 
 class RetryNowResult(TypedDict):
+    countedAt: NotRequired[str]
+    """only in a dry run: as failedBefore, it keeps the command from taking later failures"""
     retried: int
     """number of messages that were waiting for a retry, and are due now"""
 
@@ -3046,6 +3076,8 @@ class ReturnRequest(TypedDict):
     """their ids in the error queue"""
     to: NotRequired[str]
     """another queue that gets the messages, also those that no queue has forwarded; default: each goes to the queue in which it failed"""
+    toId: NotRequired[int]
+    """only messages up to this id, such as the toId of a dry run; default: all"""
 
 
 class ReturnResult(TypedDict):
@@ -3062,6 +3094,8 @@ class ReturnResult(TypedDict):
     returned: int
     skipped: list[SkippedReturns]
     """remaining by reason and queue"""
+    toId: NotRequired[int]
+    """only in a dry run: as toId, it keeps the command from taking later messages"""
 
 Returned = TypedDict(
     "Returned",
