@@ -96,7 +96,6 @@ export default function QueuePurged({ channel: { name } }: { channel: Schemas['C
       <Response of={purges} paged>
         {() => (
           <Table
-            stacked
             label="Purges, the latest first"
             head={[...(selects ? [box('Select all on this page', rows)] : []), 'When', 'Who', '#Messages', 'First message']}
             empty="None was found."
@@ -107,11 +106,11 @@ export default function QueuePurged({ channel: { name } }: { channel: Schemas['C
                 <td class="lead">
                   <time dateTime={purge[0].at}>{moment(purge[0].at)}</time>
                 </td>
-                <td data-label="Who">{purge[0].actor}</td>
-                <td data-label="Messages" class="number">
+                <td>{purge[0].actor}</td>
+                <td class="number">
                   {count(messagesIn(purge))}
                 </td>
-                <td data-label="First message">
+                <td>
                   <MessageLink id={purge[0].messageIds?.[0] ?? purge[0].messageRanges?.[0]?.[0] ?? 0} />
                 </td>
               </tr>

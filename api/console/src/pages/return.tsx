@@ -201,13 +201,13 @@ function Outcome({ of: { returned, circuitOpen, queues, skipped }, verb }: { of:
         </p>
       )}
       {skipped.length > 0 && (
-        <Table stacked label="Messages that stay" head={['#Staying', 'Failed in', 'Why']} empty="">
+        <Table label="Messages that stay" head={['#Staying', 'Failed in', 'Why']} empty="">
           {skipped.map(({ reason, channel, messages, detail }) => (
             <tr key={`${reason} ${channel}`}>
-              <td data-label="Staying" class="number">
+              <td class="number">
                 {count(messages)}
               </td>
-              <td data-label="Failed in" class="double">
+              <td class="double">
                 {channel && reason === 'kept' ? (
                   <Link href={address('/dead-letters', { query: { channel } })} class="name">
                     {channel}
