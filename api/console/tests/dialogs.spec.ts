@@ -355,10 +355,18 @@ test('after a lost response, trying again continues the work, or is not offered'
   await confirm.click()
   await expect(dialog).toContainText('0 dead letters purged.')
 
-  await page.goto('/republish?source=cut&target=cut.copies&rate=1')
+  // The response breaks off after its first line, which has the ID.
+  await page.goto('/republish?source=cut&target=cut.copies')
+  await page.route('**/v1/republishes', async (route) => {
+    if (route.request().headers().accept !== 'application/x-ndjson') {
+      return route.fallback()
+    }
+    const [first] = (await (await route.fetch()).text()).split('\n')
+    await route.fulfill({ body: `${first}\nerror: {"status":503,"code":"shutting_down","detail":"The broker is stopping."}\n` })
+  })
   await start('Start the republish')
-  await expect(dialog.getByRole('status')).toContainText('1 of 3')
-  await dialog.getByRole('button', { name: 'Stop' }).click()
+  await expect(dialog).toContainText('The broker is stopping.')
+  await page.unrouteAll()
   await dialog.getByRole('button', { name: 'Try again' }).click()
   await expect(dialog).toContainText('3 messages republished.')
   expect(await copies()).toBe(3)
