@@ -95,6 +95,7 @@ test('a selection lasts from page to page but not beyond its rows, and the count
   await page.getByRole('link', { name: 'Show every routing key' }).click()
   await expect(button('Clear the selection')).toHaveCount(0)
 
+  await page.getByRole('link', { name: 'By reason' }).click()
   const list = page.getByRole('region', { name: 'Messages' })
   await page.getByLabel('Select all on this page').check()
   await list.getByRole('link', { name: 'Next page' }).click()
