@@ -22,7 +22,6 @@ export function Table({
   label: string
   head: (string | VNode)[]
   scroll?: { ref: RefObject<HTMLDivElement | null>; onScroll: () => void }
-  stacked?: boolean
   children: ComponentChildren[]
   /** What it says without rows. That takes a Listing around it, such as that of a Response. */
   empty?: ComponentChildren
