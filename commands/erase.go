@@ -49,8 +49,9 @@ type EraseRequest struct {
 	// Archived lists the messages that an archive search found for the same request. They are erased or counted with
 	// the others.
 	Archived []ArchivedMessage
-	// FindArchived searches the archive if the Archived field is unset. Without it, the result covers only the log.
-	FindArchived func(ctx context.Context) (found []ArchivedMessage, truncated bool, err error)
+	// FindArchived searches the continuous archive up to a position, if the Archived field is unset. Without it, the result
+	// covers only the log.
+	FindArchived func(ctx context.Context, end domain.Position) (ArchiveSearch, error)
 	// Residues selects no messages, but what those in an archive have left in the log. It excludes all other selectors.
 	Residues []erasure.Residue
 }

@@ -16,21 +16,35 @@ type ArchivedMessage struct {
 	Effect    bool   // caused by the selected messages, so erased only if WithEffects is set
 }
 
+// ArchiveSearch is what EraseRequest.FindArchived has found.
+type ArchiveSearch struct {
+	Messages  []ArchivedMessage
+	Truncated bool // the list of effects is incomplete
+
+	// Selected has all messages up to the position To that match the request, even if the search has ended early. The archiver
+	// goes on from there.
+	Selected []domain.MessageID
+	To       domain.Position
+}
+
 // archivedMessages tracks a job's progress through EraseRequest.Archived.
 type archivedMessages struct {
 	remaining             []domain.MessageID          // messages not yet added to a batch
 	uncountedIDs          map[domain.MessageID]bool   // messages to erase that have not been counted as missing from the log
 	causedMessageChannels map[domain.MessageID]string // the channel of each message that the selected ones caused
+	search                ArchiveSearch
 }
 
 func (j *eraseJob) loadArchivedMessages(ctx context.Context) (err error) {
+	a := &j.archived
 	found := j.Archived
 	if found == nil && j.FindArchived != nil && j.From <= j.result.End && (j.Channel == "" || j.channelIDs != nil) {
-		if found, j.causedMessages.truncated, err = j.FindArchived(ctx); err != nil {
+		if a.search, err = j.FindArchived(ctx, j.result.End); err != nil {
 			return err
 		}
+		found = a.search.Messages
+		j.causedMessages.truncated = a.search.Truncated
 	}
-	a := &j.archived
 	a.uncountedIDs = map[domain.MessageID]bool{}
 	a.causedMessageChannels = map[domain.MessageID]string{}
 	for _, m := range found {
@@ -107,8 +121,10 @@ renewed as (
     returning x.id
 ),
 queued as (
-    insert into leat.archive_erasures (selection, last_position, actor, reason, due_at, selected)
-    select $1::text::json, $2, $3, $4, clock_timestamp() + $5::interval, e.ids from leat.archiver, early e where not exists (select from renewed)
+    insert into leat.archive_erasures (selection, last_position, actor, reason, due_at, selected, searched_to)
+    select $1::text::json, $2, $3, $4, clock_timestamp() + $5::interval, e.ids || $8::bigint[], $9
+    from leat.archiver, early e
+    where not exists (select from renewed)
     returning id
 )
 select coalesce((select r.id from renewed r), (select q.id from queued q), 0)`
@@ -122,7 +138,8 @@ func (j *eraseJob) enqueueArchiveErasure(ctx context.Context, batch []domain.Mes
 	if j.LogOnly || j.From > j.result.End {
 		return nil
 	}
-	args := []any{j.archiveSelection(), j.result.End, j.Actor, j.selection.Conceal(j.Reason), eraseLockRetryTimeout, j.archiveRequestID, batch}
+	search := &j.archived.search
+	args := []any{j.archiveSelection(), j.result.End, j.Actor, j.selection.Conceal(j.Reason), eraseLockRetryTimeout, j.archiveRequestID, batch, search.Selected, search.To}
 	return stmt.QueryRow(ctx, j.env.Pool, enqueueArchiveErasureSQL, args, &j.archiveRequestID)
 }
 

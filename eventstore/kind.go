@@ -106,9 +106,6 @@ func Kinds() []domain.Kind {
 	return all
 }
 
-// MayBeErased reports whether an erasure can change events of a kind.
-func MayBeErased(kind domain.Kind) bool { return kinds.Of(kind).Personal() }
-
 // ParseKind accepts one of Kinds.
 func ParseKind(s string) (domain.Kind, error) {
 	if kinds.Of(domain.Kind(s)).Kind == "" {

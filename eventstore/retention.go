@@ -60,7 +60,7 @@ const logBeginSQL = `-- eventstore.logBegin
 select coalesce((select b.first_position from leat.log_begin b), 1),
        clock_timestamp(),
        leat_core.settled_position(),
-       (select a.archived_to from leat.archiver a),
+       (select least(a.archived_to, a.held_at) from leat.archiver a),
        coalesce((select a.checked_to from leat.archiver a where clock_timestamp() between a.checked_at and a.checked_at + interval '5 minutes'), 0),
        exists (select from leat.archiver a where a.wanted_kept <> '{}')`
 

@@ -66,7 +66,7 @@ declare
     appended bigint;
 begin
     lock table only leat.events in access exclusive mode; -- locking the parent is enough: every reader of a partition locks it first
-    if exists (select from leat.archiver a where a.archived_to < to_position
+    if exists (select from leat.archiver a where least(a.archived_to, a.held_at) < to_position
         or greatest(a.checked_to, (select b.first_position - 1 from leat.log_begin b)) < to_position)
     then
         return null;

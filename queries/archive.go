@@ -22,6 +22,7 @@ type Archive struct {
 	LastErasureEnd domain.Position
 	Failure        string // error of the archiver's last run
 	Due            bool   // an archiver run is due
+	Behind         bool   // new events are due to be archived, which is one reason for that
 
 	NeedsTakeover bool   // the database is a copy, and only reads the archive
 	DamagedFiles  int    // files that are missing or differ from the manifest
@@ -54,19 +55,23 @@ select a.location,
        a.failure,
        a.unfinished or a.failure <> ''
            or exists (select from leat.archive_erasures x where leat_core.erasure_is_due(x.due_at))
-           or a.lag is not null and (a.lag >= least(a.every, make_interval(secs => a.files)) or a.lag < '0'
-               or a.settled - a.archived_to >= 1000000
-               or leat_core.may_revoke_access(a.archived_to, a.settled)
-               or a.erased_to > a.archived_to) -- the files have an erasure, but lack its event, which verification needs
-           or exists (
-               select from (select c.low, c.high from leat.closed_partitions c union all select o.low, o.high from leat_core.open_partitions() o) p
-               where p.high > a.archived_to + 1
-                 and case when p.high between a.archived_to + 2 and a.settled + 1 then leat_core.first_to_seal(p.low, p.high - 1) is not null end),
+           or a.lag is not null and a.erased_to > a.archived_to -- the files have an erasure, but lack its event, which verification needs
+           or b.behind,
+       b.behind,
        a.needs_takeover -- only a broker with --archive sets this
            or a.failure = '' and a.archived_to > 0 and exists (select from leat.home h where h.copied > greatest(a.owned_since, a.archived_to)),
        cardinality(a.damaged),
        coalesce(a.damaged[1], '')
-from lagging a`
+from lagging a, lateral (
+    select a.lag is not null and (a.lag >= least(a.every, make_interval(secs => a.files)) or a.lag < '0'
+               or a.settled - a.archived_to >= 1000000
+               or leat_core.may_revoke_access(a.archived_to, a.settled))
+           or exists (
+               select from (select c.low, c.high from leat.closed_partitions c union all select o.low, o.high from leat_core.open_partitions() o) p
+               where p.high > a.archived_to + 1
+                 and case when p.high between a.archived_to + 2 and a.settled + 1 then leat_core.first_to_seal(p.low, p.high - 1) is not null end) as behind
+    offset 0
+) b`
 
 // Archive returns the state of continuous archiving, or nil if it is off.
 func (q *Queries) Archive(ctx context.Context) (*Archive, error) {

@@ -9,6 +9,7 @@ import (
 	"leat/api"
 	"leat/commands"
 	"leat/eventstore/archive"
+	"leat/eventstore/domain"
 	"leat/eventstore/erasure"
 )
 
@@ -56,9 +57,9 @@ func (s *server) erase(c *call) error {
 		unread string
 		plan   archive.ErasurePlan
 	)
-	req.FindArchived = func(ctx context.Context) (found []commands.ArchivedMessage, truncated bool, err error) {
-		found, truncated, unread, err = s.planArchiveErasure(ctx, &req, &plan)
-		return found, truncated, err
+	req.FindArchived = func(ctx context.Context, end domain.Position) (found commands.ArchiveSearch, err error) {
+		found, unread, err = s.planArchiveErasure(ctx, &req, end, &plan)
+		return found, err
 	}
 	c.op.readOnly = req.DryRun
 	return runWithProgress(c, erasureOf, func(progress func(commands.Erasure)) (commands.Erasure, error) {
@@ -90,30 +91,35 @@ const archiveSearchTimeout = 20 * time.Second
 // planArchiveErasure plans an erasure in the continuous archive, for a dry run and a real run alike. A slow or unreachable archive
 // does not hold up the real run: its list of effects is then incomplete, and the archiver erases the rest. It copies the plan
 // into made, for its warnings.
-func (s *server) planArchiveErasure(ctx context.Context, req *commands.EraseRequest, made *archive.ErasurePlan) (found []commands.ArchivedMessage, truncated bool, unread string, err error) {
+func (s *server) planArchiveErasure(
+	ctx context.Context, req *commands.EraseRequest, end domain.Position, made *archive.ErasurePlan,
+) (found commands.ArchiveSearch, unread string, err error) {
 	if !req.DryRun {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, archiveSearchTimeout)
 		defer cancel()
 	}
-	selection := archive.Selection{MessageIDs: req.IDs, Channel: req.Channel, RoutingKey: req.RoutingKey, Headers: req.Headers, WithEffects: req.WithEffects}
+	selection := archive.Selection{MessageIDs: req.IDs, Channel: req.Channel, RoutingKey: req.RoutingKey, Headers: req.Headers, WithEffects: req.WithEffects, To: end}
 	if req.WithoutKey {
 		selection.RoutingKey = new("")
 	}
 	plan, unread, err := s.Queries.PlanErasure(ctx, selection)
+	found.Selected, found.To = plan.Searched()
 	if err != nil && req.DryRun {
-		return nil, false, "", err
+		return found, "", err
 	} else if err != nil {
-		s.Logger.WarnContext(ctx, "an erasure leaves the search of the archive to the archiver", "error", err)
-		return nil, true, "", nil
+		s.Logger.WarnContext(ctx, "an erasure leaves the rest of its search of the archive to the archiver", "error", err)
+		found.Truncated = true
+		return found, "", nil
 	}
 	*made = *plan
 	for _, m := range plan.Messages {
 		if !m.Foreign {
-			found = append(found, commands.ArchivedMessage{MessageID: m.MessageID, Channel: m.Channel, Effect: m.Effect})
+			found.Messages = append(found.Messages, commands.ArchivedMessage{MessageID: m.MessageID, Channel: m.Channel, Effect: m.Effect})
 		}
 	}
-	return found, plan.Truncated || unread != "" && req.WithEffects, unread, nil
+	found.Truncated = plan.Truncated || unread != "" && req.WithEffects
+	return found, unread, nil
 }
 
 func erasureOf(e commands.Erasure) api.Erasure {

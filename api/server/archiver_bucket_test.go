@@ -26,8 +26,13 @@ type bucketServer struct {
 // serveBuckets starts a bucketServer, points the AWS settings of this process at it, and returns its root.
 func serveBuckets(t *testing.T) string {
 	t.Helper()
+	return serveBucketsThrough(t, func(h http.Handler) http.Handler { return h })
+}
+
+func serveBucketsThrough(t *testing.T, wrap func(http.Handler) http.Handler) string {
+	t.Helper()
 	buckets := &bucketServer{root: t.TempDir()}
-	server := httptest.NewServer(buckets)
+	server := httptest.NewServer(wrap(buckets))
 	t.Cleanup(server.Close)
 	for name, value := range map[string]string{
 		"AWS_ENDPOINT_URL": server.URL, "AWS_ENDPOINT_URL_S3": "", "AWS_REGION": "us-east-1", "AWS_EC2_METADATA_DISABLED": "true",

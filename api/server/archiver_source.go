@@ -34,6 +34,12 @@ type concurrentSource struct {
 // Concurrency leaves most connections to the broker's clients.
 func (s concurrentSource) Concurrency() int { return min(4, s.poolSize/4) }
 
+// ArchiveIsBehind lets the archiver go on while it searches for an erasure.
+func (s concurrentSource) ArchiveIsBehind(ctx context.Context) (bool, error) {
+	state, err := s.queries.Archive(ctx)
+	return state != nil && state.Behind, err
+}
+
 func (s concurrentSource) PlanExport(ctx context.Context, after domain.ChainPoint) (page domain.ChainPage, export eventstore.ExportFunc, err error) {
 	if after.To == 0 {
 		if after, err = s.store.ChainStart(ctx); err != nil {

@@ -11,6 +11,7 @@ import (
 	"leat/eventstore/archive/internal/restore"
 	"leat/eventstore/archive/internal/verify"
 	"leat/eventstore/archive/internal/writer"
+	"leat/eventstore/domain"
 )
 
 // The types of internal packages that callers name. Their comments are at their definitions.
@@ -23,11 +24,13 @@ type (
 	Snapshot = lookup.Snapshot
 	Channel  = lookup.Channel
 
-	ErasingSource = erase.ErasingSource
-	ErasingLog    = erase.ErasingLog
-	Selection     = erase.Selection
-	ErasurePlan   = erase.ErasurePlan
-	Leftovers     = erase.Leftovers
+	ErasingSource  = erase.ErasingSource
+	ErasingLog     = erase.ErasingLog
+	Selection      = erase.Selection
+	ErasurePlan    = erase.ErasurePlan
+	Leftovers      = erase.Leftovers
+	Erasing        = erase.Erasing
+	PendingErasure = erase.Pending
 
 	VerifyConfig = verify.Config
 	Verified     = verify.Verified
@@ -44,6 +47,12 @@ const (
 
 // ParseFormat parses the name of a format.
 func ParseFormat(s string) (Format, error) { return codec.ParseFormat(s) }
+
+// NewErasing returns what erasures have yet to change in a snapshot. erased has the sorted messages that the log has erased since
+// the position Snapshot.Erased.
+func NewErasing(s *Snapshot, erased []domain.MessageID, pending []PendingErasure) *Erasing {
+	return erase.NewErasing(s, erased, pending)
+}
 
 // Verify checks an archive without a broker. It returns ArchiveDamaged if damaged files are its only fault.
 func Verify(ctx context.Context, c VerifyConfig) (Verified, error) { return verify.Run(ctx, c) }

@@ -74,6 +74,8 @@
 //
 //   - When the manifest of a continuous archive passes 256 KiB, its entries move to immutable files manifest-*.json. It
 //     lists these under parts with their digests, and has the format leat-archive-2.
+//   - Entries in memory lack their transactions, which are most of the manifest. A save takes them from the stored entries, and
+//     a broker has a packed copy in a temporary file, to repair a lost part (TestNoSaveLosesTransactions, BenchmarkManifest).
 //   - An index holds positions, message IDs, times, kinds, channel names, checksums and a filter for each block. A filter can
 //     confirm a guess at a value, so an erasure replaces the index together with its file.
 //   - The filter of a whole file is encrypted, and its entry has the key under filter. It begins in a file with the further
@@ -103,8 +105,10 @@
 // way (follower_progress.go). A file holds up to 128 MiB of events, or one larger seal of an earlier release.
 //
 // While an erasure is pending, leat.archive_erasures holds its selector, so interrupting it does not withdraw it. Pending
-// erasures share the rewrite of a file, and new events wait meanwhile. If a damaged file keeps the archive from applying what
-// the log has erased, retention waits, and requests for the erased messages fail with busy.
+// erasures share the rewrite of a file. The row also says how far the command, or an earlier run, has searched. While a run
+// searches, it goes on appending files, but keeps retention from dropping their events: so the log records the edits of those
+// (TestArchivingGoesOnWhileAnErasureSearches_Long). Queries withhold what Erasing says. If a damaged file keeps the archive from
+// applying what the log has erased, retention waits, and requests for the erased messages fail with busy.
 //
 // # Reading order
 //

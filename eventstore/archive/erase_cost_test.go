@@ -292,7 +292,7 @@ func TestErasureBesideADamagedFile(t *testing.T) {
 	require.NoError(t, os.WriteFile(path, make([]byte, len(whole)), 0o600))
 
 	blocked, ids := l.keyOf(12, 2)
-	scan := archive.Selection{Headers: []byte(`{"n": 0}`)}
+	scan := archive.Selection{Headers: fmt.Appendf(nil, `{"n": %d}`, l.order(12, 3)+1)}
 	free := func(file int) archive.Selection {
 		return archive.Selection{MessageIDs: []domain.MessageID{l.order(file, 2) + 1}}
 	}

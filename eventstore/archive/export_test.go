@@ -101,7 +101,7 @@ func (d Downloads) Follow(ctx context.Context, from ErasingSource, location stri
 		requests[i] = &erase.Request{ID: int64(i), Selection: s, Last: last, Due: true, DueAt: time.Unix(1, 0)}
 	}
 	m.Folds = true
-	if done, err = erase.ApplyRequests(ctx, &m, from, meteredBucket{local, d}, requests, nil); err == nil {
+	if done, err = erase.ApplyRequests(ctx, &m, from, meteredBucket{local, d}, requests, erase.Archiver{}); err == nil {
 		_, err = archiveLogLocked(ctx, &m, from, meteredBucket{local, d}, "", func(_, _ domain.Position) {})
 	}
 	return done, err

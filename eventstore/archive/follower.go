@@ -148,7 +148,7 @@ delete from leat.archive_erasures where id = any ($1)`
 
 const finishRunSQL = `-- archive.finishRun
 update leat.archiver
-set archived_to = greatest(archived_to, $2), files = $3, erased_to = $4, unfinished = false, failure = ''
+set archived_to = greatest(archived_to, $2), files = $3, erased_to = $4, held_at = null, unfinished = false, failure = ''
 where location = $1`
 
 func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error) {
@@ -225,7 +225,7 @@ func (f *Follower) eraseAndArchive(ctx context.Context, dir storage.Store, reque
 		GoesOn:    func() bool { return progress.goesOn(ctx) },
 		AfterFile: func() error { return progress.afterFile(ctx) },
 	}
-	if done, err = erase.ApplyRequests(ctx, &f.manifest, f.source, dir, requests, goal.AfterFile); err != nil {
+	if done, err = progress.applyRequests(ctx, requests); err != nil {
 		return done, err
 	}
 	if _, err = archiveLogWhile(ctx, &f.manifest, f.source, dir, "", goal, func(_, _ domain.Position) {}); err != nil {
@@ -308,19 +308,19 @@ func (f *Follower) reconcileManifest(ctx context.Context, dir storage.Store, bef
 }
 
 const erasureRequestsSQL = `-- archive.erasureRequests
-select x.id, x.selection, x.last_position, x.actor, x.reason, leat_core.erasure_is_due(x.due_at), x.due_at, x.selected, x.residues
+select x.id, x.selection, x.last_position, x.actor, x.reason, leat_core.erasure_is_due(x.due_at), x.due_at, x.selected, x.residues, x.searched_to
 from leat.archive_erasures x
 order by x.id`
 
 const saveErasureRequestSQL = `-- archive.saveErasureRequest
-update leat.archive_erasures set selected = array(select distinct unnest(selected || $2::bigint[])), residues = $3 where id = $1`
+update leat.archive_erasures set selected = array(select distinct unnest(selected || $2::bigint[])), residues = $3, searched_to = $4 where id = $1`
 
 func (f *Follower) loadErasureRequests(ctx context.Context) ([]*erase.Request, error) {
 	rows, _ := f.pool.Query(ctx, erasureRequestsSQL)
 	requests, err := pgx.CollectRows(rows, pgx.RowToAddrOfStructByPos[erase.Request])
 	for _, r := range requests {
 		r.Save = func(ctx context.Context, selected []domain.MessageID) error {
-			_, err := f.pool.Exec(ctx, saveErasureRequestSQL, r.ID, selected, r.Residues)
+			_, err := f.pool.Exec(ctx, saveErasureRequestSQL, r.ID, selected, r.Residues, r.SearchedTo)
 			return eventstore.FromPg(err)
 		}
 	}

@@ -162,7 +162,7 @@ func (n *nightlyRun) eraseAndArchive(ctx context.Context, m *layout.Manifest, di
 	}
 	var done []int64
 	if err == nil {
-		done, err = erase.ApplyRequests(ctx, m, n.log, dir, requests, nil)
+		done, err = erase.ApplyRequests(ctx, m, n.log, dir, requests, erase.Archiver{})
 	}
 	if err == nil {
 		if _, err = archiveLogLocked(ctx, m, n.log, dir, format, progress); err != nil {

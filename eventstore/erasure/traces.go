@@ -5,6 +5,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/domain"
+	"leat/eventstore/internal/kinds"
 	"leat/eventstore/wire"
 )
 
@@ -121,8 +122,23 @@ func (s *Subject) Traces() Traces {
 			t.Topics |= topicChannels
 		}
 	}
-	if t.Topics&topicSchedules != 0 { // deleting a channel also deletes its schedules
+	if t.Topics&topicSchedules != 0 && len(s.schedules.currentByName) > 0 { // deleting a channel also deletes its schedules
 		t.Topics |= topicChannels
 	}
 	return t
+}
+
+// MayEditState reports whether some erasure could edit an event that holds the state of circuits, streams, readers or schedules.
+// Only a whole Subject can tell whether a given one does.
+func MayEditState(e *wire.Event) bool {
+	t := TracesOf(e)
+	if len(t.Keys) > 0 || t.Topics&^topicChannels != 0 {
+		return true
+	}
+	if t.Streams == nil {
+		return false
+	}
+	row := kinds.Of(domain.Kind(e.Kind))
+	data := decodeJSON(e.Data)
+	return slices.ContainsFunc(slices.Concat(row.Texts, row.Members), func(name string) bool { return valueAtPath(data, name) != nil })
 }

@@ -1,8 +1,8 @@
 package history
 
 import (
+	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	"leat/eventstore/archive"
@@ -14,10 +14,11 @@ import (
 // Archive reads the part of the log that an archive has. It selects in Go what the database's statements select, and
 // adds what the database knows of archived messages, such as later events and erasures.
 type Archive struct {
-	Files  *archive.Snapshot
-	End    domain.Position    // the last position that it takes from the archive
-	db     *Database          // has the events after that; nil for an archive alone
-	erased []domain.MessageID // sorted IDs of erased messages, whose content may still be in the archive
+	Files   *archive.Snapshot
+	End     domain.Position  // the last position that it takes from the archive
+	db      *Database        // has the events after that; nil for an archive alone
+	erasing *archive.Erasing // what erasures have yet to change in the files; nil for an archive alone
+	failure error            // a read that IsErased needed has failed
 
 	channels map[string]namedChannel // the last result of channelAt for each name
 }
@@ -38,25 +39,6 @@ func (a *Archive) checkIdentity(ctx context.Context) error {
 		return domain.NewError(domain.Internal, "The archive belongs to another log: it lacks event %d.", first)
 	}
 	return err
-}
-
-// IsErased reports whether the log has erased a message whose content may still be in the archive.
-func (a *Archive) IsErased(id domain.MessageID) bool {
-	if domain.Position(id) > a.End {
-		return false
-	}
-	_, found := slices.BinarySearch(a.erased, id)
-	return found
-}
-
-// checkNotErased withholds a message that the log has erased, until the archive has erased it too.
-func (a *Archive) checkNotErased(b *record.Creation) error {
-	if !a.IsErased(b.Origin) {
-		return nil
-	}
-	e := domain.NewError(domain.Busy, "Message %d is being erased in the archive; try again soon.", b.ID)
-	e.RetryAfter = time.Second
-	return e
 }
 
 const eventAtSQL = `-- queries.eventAt
@@ -117,7 +99,8 @@ func (a *Archive) notFoundError(id domain.MessageID) error {
 }
 
 // PlanErasure returns what an erasure would remove from the continuous archive, given its location and the position that
-// it has reached. unread is that location if only other brokers can read it.
+// it has reached. unread is that location if only other brokers can read it. After an error, a plan may still tell
+// how far its search has come.
 func (l *Log) PlanErasure(
 	ctx context.Context, selection archive.Selection, location string, reached domain.Position,
 ) (plan *archive.ErasurePlan, unread string, err error) {
@@ -141,7 +124,7 @@ func (l *Log) PlanErasure(
 		}
 		return nil
 	})
-	selection.To = reached
+	selection.To = min(reached, cmp.Or(selection.To, reached))
 	if err == nil { // later files may be those of another database, whose IDs mean other messages
 		plan, err = l.archive.PlanErasure(ctx, selection)
 	}

@@ -5,12 +5,9 @@ import (
 	"context"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/domain"
-	"leat/queries/internal/stmt"
 )
 
 // Log is the whole history of a broker: its database, its archive, or both.
@@ -125,16 +122,20 @@ func (l *Log) runWithArchiveFallback(ctx context.Context, onServer func(context.
 
 func (l *Log) runWithArchive(ctx context.Context, read func(context.Context, func(*archive.Snapshot) error) error, ask func(*View) error) error {
 	return l.primary.withBoundary(ctx, func(boundary domain.Position) error {
-		var reached domain.Position // the archiver's progress; read first, so the archive's manifest must cover it
-		if err := l.primary.Pool.QueryRow(ctx, archivedToSQL).Scan(&reached); err != nil {
+		state, err := l.primary.archiverState(ctx)
+		if err != nil {
 			return err
 		}
 		return read(ctx, func(s *archive.Snapshot) error {
-			v, err := l.primary.viewWithArchive(ctx, s, boundary, reached)
+			v, err := l.primary.viewWithArchive(ctx, s, boundary, state)
 			if err != nil {
 				return err
 			}
-			return ask(v)
+			err = ask(v)
+			if v.archived != nil && v.archived.failure != nil {
+				return v.archived.failure
+			}
+			return err
 		})
 	})
 }
@@ -159,20 +160,9 @@ func (db *Database) withBoundary(ctx context.Context, ask func(boundary domain.P
 	return e
 }
 
-const archivedToSQL = `-- queries.archivedTo
-select coalesce((select a.archived_to from leat.archiver a), 0)`
-
-// erasedSinceSQL lists the messages erased after a position. The archive still has their content until the archiver's
-// next run.
-const erasedSinceSQL = `-- queries.erasedSince
-select unnest(e.message_ids)
-from leat_core.rare_log('{message.erased}', $1) e
-where e.position > $1
-order by 1`
-
-// viewWithArchive returns a view that continues into an archive. reached is the position up to which the continuous
-// archiver has written the archive and verified that it belongs to this log.
-func (db *Database) viewWithArchive(ctx context.Context, s *archive.Snapshot, boundary, reached domain.Position) (_ *View, err error) {
+// viewWithArchive returns a view that continues into an archive.
+func (db *Database) viewWithArchive(ctx context.Context, s *archive.Snapshot, boundary domain.Position, state archiverState) (*View, error) {
+	reached := state.reached
 	a := &Archive{Files: s, End: boundary - 1, db: db}
 	switch {
 	case s.Last < a.End && reached >= a.End:
@@ -184,6 +174,5 @@ func (db *Database) viewWithArchive(ctx context.Context, s *archive.Snapshot, bo
 			return nil, err
 		}
 	}
-	a.erased, err = stmt.Collect(ctx, db.Pool, pgx.RowTo[domain.MessageID], erasedSinceSQL, s.Erased)
-	return &View{db: db, boundary: boundary, archived: a}, err
+	return &View{db: db, boundary: boundary, archived: a}, a.loadErasures(ctx, state.pending)
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"time"
 
-	"leat/eventstore"
 	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 	"leat/eventstore/wire"
@@ -79,11 +78,6 @@ func (r *LogReader) nextIsArchived() bool {
 	return r.view.isArchived(r.remaining.Low)
 }
 
-var errArchiveErasing = &domain.Error{
-	Code: domain.Busy, Index: -1, RetryAfter: time.Second,
-	Message: "An erasure has yet to reach the archive; try again soon. If this lasts, the broker's status says why.",
-}
-
 // archivedChunkEvents is how many events Next returns from the archive. A scan finds many more, because each has to fetch
 // the manifest, but the caller's buffers should stay small.
 const archivedChunkEvents = 1024
@@ -129,17 +123,9 @@ func (r *LogReader) ReadAheadBytes() (bytes int) {
 	return bytes
 }
 
-// An erasure stays queued for as long as a file is damaged, although it has reached all others.
-const archiveIsErasingSQL = `-- queries.archiveIsErasing
-select exists (select from leat.archive_erasures x, leat.archiver a where leat_core.erasure_is_due(x.due_at) and a.damaged = '{}')`
-
 // scanArchive returns the matching events of a bounded part of the archive, and the last position of that part. It fails
 // with errArchiveErasing at an event that a pending erasure may change.
 func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, last domain.Position, err error) {
-	var erasing bool // read before the manifest, which then has the erasures that have left the queue
-	if err := r.log.primary.Pool.QueryRow(ctx, archiveIsErasingSQL).Scan(&erasing); err != nil {
-		return nil, 0, err
-	}
 	f := &r.filter
 	maxBytes := min(r.maxBytes, max(targetChunkBytes, request.PageBytes(ctx)))
 	found, err := r.log.readArchive(ctx, func(a *Archive) error {
@@ -155,8 +141,8 @@ func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, la
 		}
 		return a.Files.Scan(low, high, f.Backwards, f.Since, f.Until, f.Kinds, *cmp.Or(f.RoutingKey, new("")), func(w *wire.Event) (bool, error) {
 			if e := record.FromWire(w); FilterMatches(f, e) {
-				if erasing && eventstore.MayBeErased(e.Kind) || e.Payload != nil && a.IsErased(domain.MessageID(e.Position)) {
-					return false, errArchiveErasing
+				if err := a.checkNotErasing(w); err != nil {
+					return false, err
 				}
 				if f.WithoutPayload {
 					e.Payload = nil

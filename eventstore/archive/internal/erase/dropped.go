@@ -10,6 +10,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/eventdata"
+	"leat/eventstore/archive/internal/filter"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/archive/internal/writer"
@@ -33,6 +34,7 @@ func (w *Session) planArchiveOnlyEdits(
 	if r != nil {
 		s.residues = r.Residues
 	}
+	searchedTo := w.Manifest.Last()
 	damage, err := w.ReadIntact(ctx, s.run)
 	if err != nil {
 		return left, err
@@ -51,7 +53,7 @@ func (w *Session) planArchiveOnlyEdits(
 	left.Sealed = plan.Sealed
 	// If no later event needs an edit, the log has nothing left of these messages but the lanes of their keys. A drop
 	// repeats some state of the dropped events in new ones, so that holds only if the archive has those too.
-	later := max(dropped, drop.Event) >= w.Manifest.Last() || slices.ContainsFunc(plan.Edits, func(d erasure.Edit) bool { return slices.Max(d.Events) > dropped })
+	later := max(dropped, drop.Event) >= searchedTo || slices.ContainsFunc(plan.Edits, func(d erasure.Edit) bool { return slices.Max(d.Events) > dropped })
 	left.residues = slices.DeleteFunc(s.Residues(dropped), func(r erasure.Residue) bool { return !later && r.Kind != "key" })
 	for _, m := range s.Messages() {
 		if domain.Position(m.ID) > dropped {
@@ -74,6 +76,8 @@ type relatedSearch struct {
 	residues         []erasure.Residue  // links that an earlier attempt has already erased from the messages
 	blocks           map[lookup.Fragment]bool
 	keysStillInUse   []erasure.Key
+	probedKeys       []string      // sorted
+	probe            *filter.Probe // for probedKeys
 
 	// State of the most recent pass.
 	*erasure.Subject
@@ -107,7 +111,11 @@ func (s *relatedSearch) run(archive *lookup.Snapshot) error {
 	}
 	for {
 		known := len(s.blocks)
-		if err := lookup.AddBlocks(archive, lookup.Search{High: archive.Last, May: s.fileFilter()}, s.blocks); err != nil {
+		traces := s.Traces()
+		if err := lookup.AddBlocks(archive, lookup.Search{High: archive.Last, May: s.fileFilter(traces)}, s.blocks); err != nil {
+			return err
+		}
+		if err := lookup.AddBlocks(archive, s.searchForKeys(archive, traces.Keys, func(*index.Keys) bool { return true }), s.blocks); err != nil {
 			return err
 		}
 		if len(s.blocks) == known && !s.mayHaveMissed {
@@ -134,8 +142,20 @@ func (s *relatedSearch) replayRelated(archive *lookup.Snapshot) error {
 	return err
 }
 
-// fileFilter returns a filter for the files and blocks that may be relevant, given what the last pass found.
-func (s *relatedSearch) fileFilter() func(*index.Keys) bool {
+// searchForKeys returns a search for the events with any of some routing keys. Passes usually repeat the keys, and then share a probe.
+func (s *relatedSearch) searchForKeys(archive *lookup.Snapshot, keys []string, may func(*index.Keys) bool) lookup.Search {
+	if len(keys) == 0 {
+		return lookup.Search{May: func(*index.Keys) bool { return false }}
+	}
+	if keys = slices.Compact(slices.Sorted(slices.Values(keys))); !slices.Equal(keys, s.probedKeys) {
+		s.probedKeys = keys
+		s.probe = filter.NewProbe(filter.Keys(keys...))
+	}
+	return lookup.Search{High: archive.Last, May: may}.WithProbe(s.probe)
+}
+
+// fileFilter returns a filter for the files and blocks that may be relevant, given what the last pass found. It leaves out the keys.
+func (s *relatedSearch) fileFilter(traces erasure.Traces) func(*index.Keys) bool {
 	named := slices.Clone(s.sharedHeaderOrigins)
 	streams := map[string]bool{}
 	for _, m := range s.Messages() {
@@ -146,7 +166,7 @@ func (s *relatedSearch) fileFilter() func(*index.Keys) bool {
 	}
 	slices.Sort(named)
 	slices.Sort(s.deliveryTimestamps)
-	traced := index.MayTrace(s.Traces())
+	traced := index.MayTrace(traces)
 	produced := index.ChannelKeys(slices.Collect(maps.Keys(streams)))
 	return func(k *index.Keys) bool {
 		return index.HasAny(k.Named, named...) || index.HasAny(k.Arrivals, produced...) || index.HasAny(index.Spans{{k.Earliest, k.Latest}}, s.deliveryTimestamps...) || traced(k)
@@ -215,20 +235,23 @@ func (s *relatedSearch) observeEvent(e *wire.Event, limited bool) error {
 // key is cheap.
 func (s *relatedSearch) preserveKeysInUse(archive *lookup.Snapshot) error {
 	open := s.Keys()
-	var terms []index.Term // nil: must be recomputed
+	openNames := func() (names []string) {
+		if key := eventdata.OrZero(s.selection.RoutingKey); key != "" && s.selection.Headers == nil {
+			names = append(names, key)
+		}
+		for key := range open {
+			names = append(names, key.Name)
+		}
+		return names
+	}
+	var terms filter.Query // nil: must be recomputed
 	may := func(k *index.Keys) bool {
 		if terms == nil {
-			terms = []index.Term{}
-			if key := eventdata.OrZero(s.selection.RoutingKey); key != "" && s.selection.Headers == nil {
-				terms = append(terms, index.KeyTerm(key))
-			}
-			for key := range open {
-				terms = append(terms, index.KeyTerm(key.Name))
-			}
+			terms = filter.Keys(openNames()...)
 		}
-		return len(k.Arrivals) > 0 && k.MayHaveTerm(terms)
+		return len(k.Arrivals) > 0 && k.MayHave(terms)
 	}
-	return lookup.Each(archive, lookup.Search{High: archive.Last, May: may}, func(e *wire.Event) (bool, error) {
+	return lookup.Each(archive, s.searchForKeys(archive, openNames(), may), func(e *wire.Event) (bool, error) {
 		origins := eventdata.OriginsOf(e)
 		if !kinds.Of(domain.Kind(e.Kind)).Has(kinds.Arrives) {
 			return true, nil

@@ -54,6 +54,10 @@ func (r *Selection) matchesKey(channel, key string) bool {
 	return r.MessageIDs == nil && (r.Channel == "" || channel == r.Channel) && (r.RoutingKey == nil || key == *r.RoutingKey)
 }
 
+func (r *Selection) byHeadersAlone() bool {
+	return r.MessageIDs == nil && r.Channel == "" && r.RoutingKey == nil
+}
+
 // ErasurePlan lists the messages that an erasure removes from an archive: the selected ones, their corrections (edited
 // dead letters), their partial copies in forked streams, the snapshots that contain them, and the effects of all these (the
 // messages that they caused).
@@ -71,7 +75,18 @@ type ErasurePlan struct {
 	selected   []domain.MessageID // messages that match the selection, including those already erased
 	relatedIDs []domain.MessageID // selected messages, their corrections, fork copies and the messages they caused; sorted
 	searchedTo domain.Position    // the end of the archive when it was searched
+	intactTo   domain.Position    // the search has come this far without leaving out a damaged file
+	checkpoint func() error       // called whenever intactTo may have grown; may be nil
 	unusedIDs  unusedLogIDs
+}
+
+// Searched returns all messages up to a position that match the selection, so that another search can go on from there. It also
+// works for the plan of a search that has failed, which may be nil.
+func (plan *ErasurePlan) Searched() (selected []domain.MessageID, to domain.Position) {
+	if plan == nil {
+		return nil, 0
+	}
+	return plan.selected, plan.intactTo
 }
 
 // PlannedMessage is a message of an ErasurePlan.
@@ -132,12 +147,10 @@ func (plan *ErasurePlan) includes(id domain.MessageID) bool {
 // messages that they caused. For the IDs in the others parameter, it collects only relatives.
 func (plan *ErasurePlan) extendSearchTo(s *lookup.Snapshot, last domain.Position, others []domain.MessageID, list bool) error {
 	p := &planner{Snapshot: s, last: last, messagesByID: map[domain.MessageID]*PlannedMessage{}}
-	more, err := p.findMatchingOrigins(&plan.selection, plan.searchedTo+1, last)
-	if err != nil {
+	if err := plan.selectUpTo(p, last); err != nil {
 		return err
 	}
-	plan.selected = append(plan.selected, more...)
-	plan.searchedTo = min(last, s.Last)
+	plan.searchedTo = max(plan.searchedTo, min(last, s.Last))
 	if err := p.add(plan.selected, false); err != nil {
 		return err
 	}
@@ -167,40 +180,6 @@ type planner struct {
 	messagesByID       map[domain.MessageID]*PlannedMessage // nil if the message is already erased or not in the archive
 	pendingCauseIDs    []domain.MessageID                   // messages and copies still to be searched for the messages that they caused
 	causedMessageCount int
-}
-
-// findMatchingOrigins returns the origin IDs of the messages between positions low and high that match the selection r.
-func (p *planner) findMatchingOrigins(r *Selection, low, high domain.Position) (origins []domain.MessageID, err error) {
-	ids := slices.Sorted(slices.Values(r.MessageIDs))
-	headers := erasure.ParseHeaders(r.Headers)
-	q := lookup.Search{Low: low, High: high, May: index.MayArrive(r.toErasureSelection().Channels, r.RoutingKey)}
-	if r.MessageIDs != nil {
-		q.May = func(k *index.Keys) bool { return len(k.Arrivals) > 0 && index.HasAny(k.Named, ids...) }
-	}
-	err = lookup.Each(p.Snapshot, q, func(e *wire.Event) (bool, error) {
-		all := eventdata.OriginsOf(e)
-		if all == nil || e.Origins != nil && r.MessageIDs == nil && r.Channel == "" && r.RoutingKey == nil { // skip copies when selecting by headers alone, which already matches the original
-			return true, nil
-		}
-		for i, key := range erasure.KeysOf(e) {
-			if _, named := slices.BinarySearch(ids, e.Messages[i]); i >= len(all) || !named && !r.matchesKey(e.Channel, key) {
-				continue
-			}
-			origin := e
-			if e.Origins != nil {
-				if origin, err = p.Event(domain.Position(all[i])); err != nil {
-					return false, err
-				}
-			}
-			// An erased message has an empty key, but must not match a request for messages without a key.
-			if origin != nil && (r.MessageIDs != nil || !eventdata.IsErased(origin) && headers.Match(origin.Headers)) {
-				origins = append(origins, all[i])
-				lookup.Keep(p.Snapshot, origin.Position)
-			}
-		}
-		return true, nil
-	})
-	return origins, err
 }
 
 // add adds published messages and their relatives: corrections, partial copies in forks, and snapshots.

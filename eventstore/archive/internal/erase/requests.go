@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"leat/eventstore/archive/internal/eventdata"
-	"leat/eventstore/archive/internal/index"
+	"leat/eventstore/archive/internal/filter"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/archive/internal/storage"
@@ -42,23 +42,51 @@ type Request struct {
 	// Request is planned.
 	Selected []domain.MessageID
 	Residues []erasure.Residue // the keys, offsets and producers of the messages, for the same reason
+	// SearchedTo is the position up to which Selected also has all matches in the archive.
+	SearchedTo domain.Position
 
 	plan       *ErasurePlan
 	plannedIDs []domain.MessageID // the messages to erase, in ascending order
 	leftovers  Leftovers
-	damageErr  error                                                        // the damaged files that may hold something to erase
-	Save       func(ctx context.Context, selected []domain.MessageID) error `db:"-"` // stores these and Residues for the next attempt; may be nil
+	damageErr  error // the damaged files that may hold something to erase
+	// Save adds to Selected, and stores SearchedTo and Residues, for the next attempt. It may be nil.
+	Save func(ctx context.Context, selected []domain.MessageID) error `db:"-"`
+}
+
+// checkpointInterval is how much of a search a killed archiver repeats.
+const checkpointInterval = 30 * time.Second
+
+// resume returns a plan that goes on where the command or an earlier attempt has stopped, and saves its own progress.
+func (r *Request) resume(ctx context.Context) *ErasurePlan {
+	saved := time.Now()
+	return &ErasurePlan{selection: r.Selection, selected: r.Selected, searchedTo: r.SearchedTo, intactTo: r.SearchedTo, checkpoint: func() error {
+		if time.Since(saved) < checkpointInterval {
+			return nil
+		}
+		saved = time.Now()
+		return r.save(ctx)
+	}}
+}
+
+// save stores what the request has found, if that is anything new.
+func (r *Request) save(ctx context.Context) error {
+	selected, to := r.plan.Searched()
+	if r.Save == nil || len(r.Residues)+len(selected) == 0 && to <= r.SearchedTo {
+		return nil
+	}
+	r.SearchedTo = max(r.SearchedTo, to)
+	return r.Save(ctx, selected)
 }
 
 // ApplyRequests carries out erasures, and returns the ids of those that are complete in all files. There may be some despite an error.
-// It first archives the new events, with afterFile as in writer.Goal.
-func ApplyRequests(ctx context.Context, m *layout.Manifest, from ErasingSource, dir storage.Store, requests []*Request, afterFile func() error) (done []int64, err error) {
+// It first archives the new events.
+func ApplyRequests(ctx context.Context, m *layout.Manifest, from ErasingSource, dir storage.Store, requests []*Request, archiver Archiver) (done []int64, err error) {
 	if len(requests) == 0 {
 		return nil, nil
 	}
 	w := Locked(m, from, dir)
 	defer w.Close()
-	w.afterFile = afterFile
+	w.archiver = archiver
 	finished, err := w.execute(ctx, from, requests)
 	for _, r := range finished {
 		done = append(done, r.ID)
@@ -134,7 +162,8 @@ func joinDamage(failures []error) error {
 
 // affectsAllRequests reports whether an error would also make every other request fail.
 func affectsAllRequests(ctx context.Context, err error) bool {
-	return ctx.Err() != nil || errors.Is(err, storage.ErrUnavailable)
+	_, archiving := errors.AsType[*archivingError](err)
+	return archiving || ctx.Err() != nil || errors.Is(err, storage.ErrUnavailable)
 }
 
 // sealLog extends the log's hash chain over all committed events. An open transaction would keep later events, including
@@ -153,7 +182,7 @@ func (b *requestBatch) sealLog(ctx context.Context) (domain.Position, error) {
 func (b *requestBatch) archiveNewEvents(ctx context.Context) error {
 	sealed, err := b.sealLog(ctx)
 	if err == nil {
-		_, err = writer.Extend(ctx, b.Manifest, b.From, b.Dir.Store, b.Manifest.LastFormat(), writer.Goal{Sealed: sealed, AfterFile: b.afterFile}, func(_, _ domain.Position) {})
+		_, err = writer.Extend(ctx, b.Manifest, b.From, b.Dir.Store, b.Manifest.LastFormat(), writer.Goal{Sealed: sealed, AfterFile: b.archiver.AfterFile}, func(_, _ domain.Position) {})
 	}
 	return err
 }
@@ -164,7 +193,7 @@ func (b *requestBatch) planAndEraseInLog(ctx context.Context, r *Request) error 
 	if r.plan == nil && b.drop.To < b.Manifest.Files[0].From { // retention has dropped nothing, so the log's own erasure found every message
 		return nil
 	} else if r.plan == nil {
-		r.plan = &ErasurePlan{selection: r.Selection, selected: r.Selected}
+		r.plan = r.resume(ctx)
 	}
 	events, _, err := b.pendingErasureEvents(ctx, b.endBeforeCatchUp)
 	if err != nil {
@@ -189,6 +218,7 @@ func (b *requestBatch) planAndEraseInLog(ctx context.Context, r *Request) error 
 		return err
 	})
 	if err != nil {
+		_ = r.save(ctx) // if this fails too, the next attempt searches again
 		return err
 	}
 	r.damageErr = errors.Join(r.plan.Damaged, damage)
@@ -267,10 +297,8 @@ func (b *requestBatch) applyToFiles(ctx context.Context, requests []*Request) er
 		}
 	}
 	for _, r := range requests {
-		if r.Save != nil && len(r.Residues)+len(eventdata.OrZero(r.plan).selected) > 0 {
-			if err := r.Save(ctx, eventdata.OrZero(r.plan).selected); err != nil {
-				return err
-			}
+		if err := r.save(ctx); err != nil {
+			return err
 		}
 	}
 	if err := b.rewriteAll(ctx, b.From, x, last, b.drop.To); err != nil {
@@ -287,7 +315,6 @@ func (b *requestBatch) markDamagedRequests(ctx context.Context, requests []*Requ
 		if err != nil {
 			return err
 		}
-		summary := b.Manifest.Files[slices.IndexFunc(b.Manifest.Files, func(f layout.File) bool { return f.Name == damage.Name })].ReadSummary()
 		for i := range events {
 			x := newErasures()
 			if err := x.addEvent(&events[i]); err != nil {
@@ -297,14 +324,30 @@ func (b *requestBatch) markDamagedRequests(ctx context.Context, requests []*Requ
 				continue
 			}
 			for _, r := range requests {
-				key := eventdata.OrZero(r.Selection.RoutingKey)
-				if r.mayOwnErasureEvent(&events[i]) || r.Selection.MessageIDs == nil && (key == "" || summary == nil || summary.MayHaveTerm(index.KeyTerms(key))) {
+				reaches, err := b.mayReach(ctx, r, &events[i], damage.From)
+				if err != nil {
+					return err
+				}
+				if reaches {
 					r.damageErr = errors.Join(r.damageErr, layout.ErrDamaged(damage))
 				}
 			}
 		}
 	}
 	return nil
+}
+
+// mayReach reports whether a message.erased event, which edits the file that has a position, may stem from a request.
+func (b *requestBatch) mayReach(ctx context.Context, r *Request, e *wire.Event, file domain.Position) (may bool, err error) {
+	if owns := r.mayOwnErasureEvent(e); owns || r.Selection.MessageIDs != nil {
+		return owns, nil
+	}
+	key := filter.Keys(eventdata.OrZero(r.Selection.RoutingKey)) // the file may have only later events of a message, which lack its headers
+	err = b.Reader.ReadAt(ctx, b.Manifest, func(s *lookup.Snapshot) (err error) {
+		may, err = lookup.MayHaveAt(s, file, key)
+		return err
+	})
+	return may, err
 }
 
 // addPendingErasures adds the erasures after a position that may not be applied to the files yet. It returns their messages, and

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
+	"time"
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/index"
@@ -14,6 +16,7 @@ import (
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/writer"
 	"leat/eventstore/domain"
+	"leat/eventstore/supervise"
 	"leat/eventstore/wire"
 )
 
@@ -25,12 +28,54 @@ type Session struct {
 	Reader   *lookup.Reader
 	Manifest *layout.Manifest // set once the archive is locked
 
-	afterFile    func() error // see writer.Goal
-	onlyArchived bool         // erasures whose events are not in the archive yet stay pending
+	archiver     Archiver
+	onlyArchived bool // erasures whose events are not in the archive yet stay pending
 
 	// The damaged files that may hold something of the erasures that the log has recorded. Those stay pending.
 	unerasedDamagedFiles layout.DamageList
 }
+
+// Archiver lets a broker go on archiving during an erasure. Both functions may be nil.
+type Archiver struct {
+	AfterFile func() error // see writer.Goal
+	// KeepUp appends files to the session's manifest if new events are due. It is called at least each keepUpInterval, also
+	// while the session reads, but never while the log erases for it. It must change no listed file, and has to keep retention from
+	// dropping the new events: for them, the session relies on the edits that the log records.
+	KeepUp func(ctx context.Context) error
+}
+
+const keepUpInterval = 250 * time.Millisecond
+
+// keepUpDuring calls KeepUp while search runs. If that fails, it ends the context of search.
+func (a Archiver) keepUpDuring(ctx context.Context, search func(context.Context) error) error {
+	if a.KeepUp == nil {
+		return search(ctx)
+	}
+	searching, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var (
+		keeper  sync.WaitGroup
+		failure error
+	)
+	keeper.Go(func() {
+		defer cancel()
+		for failure = a.KeepUp(ctx); failure == nil && supervise.Sleep(searching, keepUpInterval); {
+			failure = a.KeepUp(ctx)
+		}
+	})
+	err := search(searching)
+	cancel()
+	keeper.Wait()
+	if failure != nil {
+		return &archivingError{failure}
+	}
+	return err
+}
+
+// archivingError is a failure of Archiver.KeepUp, after which the manifest may have an unsaved entry.
+type archivingError struct{ error }
+
+func (e *archivingError) Unwrap() error { return e.error }
 
 // NewSession starts a session that only reads until its Manifest is set.
 func NewSession(from writer.Source, dir storage.Store) *Session {
@@ -51,7 +96,8 @@ func (w *Session) Close() { w.Dir.Close() }
 // ReadIntact calls use with a snapshot of the session's manifest that skips damaged files. It returns those as damage.
 func (w *Session) ReadIntact(ctx context.Context, use func(*lookup.Snapshot) error) (damage, err error) {
 	ctx, skipped := layout.SkipDamaged(ctx)
-	err = w.Reader.ReadAt(ctx, w.Manifest, use)
+	stored := w.Manifest.Stored()
+	err = w.archiver.keepUpDuring(ctx, func(ctx context.Context) error { return w.Reader.ReadListing(ctx, stored, use) })
 	return skipped(), err
 }
 
@@ -148,7 +194,9 @@ func (w *Session) rewriteAll(ctx context.Context, to writer.Source, x *erasures,
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			break
 		}
-		err = files.rewriteFiles(ctx, some)
+		if err = files.rewriteFiles(ctx, some); err == nil && w.archiver.KeepUp != nil {
+			err = w.archiver.KeepUp(ctx)
+		}
 	}
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"leat/eventstore"
+	"leat/eventstore/archive/internal/filter"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/domain"
@@ -43,15 +44,9 @@ func (p *planner) findSnapshots(events entityEvents, low domain.Position) (snaps
 		channel  string
 		key      string
 	}
-	var (
-		candidates []candidate
-		terms      []index.Term
-	)
-	for key := range events {
-		terms = append(terms, index.KeyTerms(key)...)
-	}
-	may := func(k *index.Keys) bool { return len(k.Arrivals) > 0 && (events[""] != nil || k.MayHaveTerm(terms)) }
-	err = lookup.Each(p.Snapshot, lookup.Search{Low: low, High: p.last, May: may}, func(e *wire.Event) (bool, error) {
+	var candidates []candidate
+	keys := filter.NewProbe(filter.Keys(slices.Collect(maps.Keys(events))...))
+	err = lookup.Each(p.Snapshot, lookup.Search{Low: low, High: p.last, May: index.MayArrive(nil, nil)}.WithProbe(keys), func(e *wire.Event) (bool, error) {
 		if e.Kind == string(eventstore.MessagePublished) && e.RoutingKey != nil && events[*e.RoutingKey] != nil {
 			if snapshot, ok := erasure.ParseSnapshot(e.Bytes()); ok {
 				candidates = append(candidates, candidate{snapshot, e.Position, e.Channel, *e.RoutingKey})

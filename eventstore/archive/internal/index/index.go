@@ -149,14 +149,11 @@ func (k *Keys) mayHaveKind(kind domain.Kind) bool {
 // MayErase reports whether the events may include a message.erased event.
 func (k *Keys) MayErase() bool { return k.Erasures || !k.Detailed() }
 
-// MayTrace returns an index filter for the files and blocks whose events may involve the routing keys, streams or event
-// categories in t, which an erasure has to examine.
+// MayTrace returns an index filter for the files and blocks whose events may involve the streams or event categories in t, which an
+// erasure has to examine. Its keys need a filter.Probe.
 func MayTrace(t erasure.Traces) func(*Keys) bool {
-	terms := KeyTerms(t.Keys...)
 	streams := ChannelKeys(t.Streams)
-	return func(k *Keys) bool {
-		return !k.Detailed() || k.Topics&t.Topics != 0 || HasAny(k.Streams, streams...) || k.MayHaveTerm(terms)
-	}
+	return func(k *Keys) bool { return !k.Detailed() || k.Topics&t.Topics != 0 || HasAny(k.Streams, streams...) }
 }
 
 // Index summaries store sets of IDs and hashes as ranges. These are the maximum ranges per set for a block and for a

@@ -109,6 +109,13 @@ func (d *DamageList) Of(f *File) *FileError {
 // Has reports whether a file is in the list.
 func (d *DamageList) Has(f *File) bool { return d.Of(f) != nil }
 
+// Any reports whether the list has a file.
+func (d *DamageList) Any() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return len(d.files) > 0
+}
+
 // List returns the damaged files in the order of the log.
 func (d *DamageList) List() []*FileError {
 	d.mu.Lock()

@@ -166,14 +166,13 @@ func BenchmarkManifest(b *testing.B) {
 			lookUp(b, r)
 			loaded, heap := time.Since(began), liveHeap()-before
 			b.Run("lookup", func(b *testing.B) {
-				for b.Loop() {
-					lookUp(b, r)
-				}
+				repeat(b, func() { lookUp(b, r) })
 				b.ReportMetric(heap/1e6, "MB-heap")
 				b.ReportMetric(loaded.Seconds(), "s-to-load")
 			})
 			b.Run("run", func(b *testing.B) {
-				for random := rand.New(rand.NewPCG(3, 4)); b.Loop(); {
+				random := rand.New(rand.NewPCG(3, 4))
+				repeat(b, func() {
 					for range 2 {
 						m, err = m.Refresh(dir)
 						require.NoError(b, err)
@@ -184,10 +183,26 @@ func BenchmarkManifest(b *testing.B) {
 					m.Erased = m.Last()
 					require.NoError(b, m.SaveEnd(dir))
 					lookUp(b, r)
-				}
+				})
+				var stats runtime.MemStats
+				runtime.ReadMemStats(&stats)
+				b.ReportMetric(float64(stats.Sys)/1e6, "MB-peak")
 			})
 		})
 	}
+}
+
+// repeat also reports the fastest round, which other work on the machine affects least.
+func repeat(b *testing.B, round func()) {
+	b.Helper()
+	b.ReportAllocs()
+	fastest := time.Hour
+	for b.Loop() {
+		began := time.Now()
+		round()
+		fastest = min(fastest, time.Since(began))
+	}
+	b.ReportMetric(fastest.Seconds()*1000, "ms-fastest")
 }
 
 func lookUp(b *testing.B, r *Reader) {

@@ -194,9 +194,14 @@ func (r *Reader) evictEvents() {
 	r.trees.clear()
 }
 
-// ReadAt calls use with the archive as a manifest was last read or saved, which use may go on changing. The caller is the Reader's only user.
+// ReadAt calls use with the archive as a manifest was last read or saved. The caller is the Reader's only user.
 func (r *Reader) ReadAt(ctx context.Context, m *layout.Manifest, use func(*Snapshot) error) error {
-	r.listing = m.Stored()
+	return r.ReadListing(ctx, m.Stored(), use)
+}
+
+// ReadListing is ReadAt for a stored version of the manifest.
+func (r *Reader) ReadListing(ctx context.Context, l *layout.Listing, use func(*Snapshot) error) error {
+	r.listing = l
 	s := r.snapshotOfListing(ctx)
 	defer s.closeCursor()
 	return use(s)

@@ -294,6 +294,9 @@ func VerifyFiles(s *Snapshot, positions []domain.Position) (intact []int, err er
 	return intact, nil
 }
 
+// HasSkipped reports whether a damaged file was left out so far.
+func HasSkipped(s *Snapshot) bool { return s.skippedDamagedFiles != nil && s.skippedDamagedFiles.Any() }
+
 // Interrupted returns the messages of an unfinished erasure in a closed archive.
 func Interrupted(s *Snapshot) []domain.MessageID { return s.pendingErasureIDs }
 
