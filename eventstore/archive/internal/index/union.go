@@ -44,8 +44,10 @@ func (k *Keys) Compact(other *Keys) {
 	if k == nil {
 		return
 	}
-	for _, set := range k.spanSets() {
-		if cap(*set) > len(*set) {
+	for i, set := range k.spanSets() {
+		if other != nil && len(*set) > 0 && slices.Equal(*set, *other.spanSets()[i]) { // consecutive files mostly have the same channels
+			*set = *other.spanSets()[i]
+		} else if cap(*set) > len(*set) {
 			*set = slices.Clone(*set)
 		}
 	}
