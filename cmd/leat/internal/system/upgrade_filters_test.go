@@ -3,6 +3,7 @@ package system
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -52,10 +53,10 @@ func TestUpgradeAddsFilters(t *testing.T) {
 	})
 }
 
-// Release 1.15.0 knows no filters. It drops their keys from the entries that it saves.
-func TestReleaseWithoutFiltersWritesANewArchive(t *testing.T) {
+// Releases before 1.16.0 know no filters. They drop their keys from the entries that they save.
+func TestUpgradeLetsAnOldProgramWriteFilteredArchives(t *testing.T) {
 	t.Parallel()
-	forReleases(t, []string{"1.15.0"}, func(t *testing.T, program string) {
+	forReleases(t, []string{"1.14.0", lastVersion(t)}, func(t *testing.T, program string) {
 		for _, format := range []string{"ndjson", "parquet"} {
 			dir := t.TempDir()
 			old := serveRelease(t, program, "--database-url", dbtest.URL(dbtest.NewEmpty(t)))
@@ -91,7 +92,9 @@ func TestReleaseWithoutFiltersWritesANewArchive(t *testing.T) {
 				}
 			}
 			requireFound()
-			require.Contains(t, offline(t, exitOK, "verify", "--archive", dir), "run leat archive --index")
+			indexes, err = filters.Note()
+			require.NoError(t, err)
+			require.Equal(t, slices.Contains(indexes, ""), strings.Contains(offline(t, exitOK, "verify", "--archive", dir), "run leat archive --index"))
 			offline(t, exitOK, "archive", "--to", dir, "--index")
 			requireFiltered(t, dir, "id-14.")
 			requireFound()
