@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"os/exec"
+	"regexp"
 	"runtime"
 	"strings"
 	"sync"
@@ -170,9 +171,17 @@ func (t *logTail) forwardToLogger(from io.Reader, log *slog.Logger) {
 		if keep || strings.Contains(line, diskFullMessage) { // keep a disk-full line, because later lines may only report a failed checkpoint
 			t.add(line)
 		}
-		log.Log(context.Background(), level, line, "from", "postgres")
+		if crashPattern.MatchString(line) {
+			log.Error(line, "from", "postgres")
+		} else {
+			log.Log(context.Background(), level, line, "from", "postgres")
+		}
 	}
 }
+
+// crashPattern matches the server's report that one of its processes has crashed or was killed, after which it ends all sessions.
+// The next line quotes that process's statement, which may have a payload, and so stays at the level debug.
+var crashPattern = regexp.MustCompile(`^LOG:  [^:]+ \(PID \d+\) was terminated by `)
 
 // diskFullMessage is how the system reports a full disk.
 const diskFullMessage = "No space left on device"
