@@ -39,6 +39,9 @@ begin
         return 0;
     end if;
     lock table only leat.events in share update exclusive mode nowait;
+    -- Retention may have replaced a closed partition between the first deletion and the search for open ones.
+    delete from leat.closed_partitions c
+    where c.partition::oid not in (select i.inhrelid from pg_catalog.pg_inherits i where i.inhparent = 'leat.events'::regclass);
     foreach part in array due loop
         seen := leat_core.survey_partition(part.low, part.high);
         insert into leat.closed_partitions (low, high, partition, bytes, began, ended, origin, rare, late)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -97,6 +98,38 @@ func TestCompactionMergesSmallPartitions_Long(t *testing.T) {
 	require.EqualValues(t, 12, c.number(payloads, 2), "before the merged partition is closed")
 	c.whole()
 	require.EqualValues(t, 345, c.number(payloads, 9))
+}
+
+// One broker's retention may replace a closed partition while another broker looks for partitions to close.
+func TestPartitionIsCompactedWhileOthersAreClosed_Long(t *testing.T) {
+	t.Parallel()
+	c := newSmallLog(t)
+	c.exec(`select leat.publish('q', 'x')`)
+	c.expire()
+	c.expire()
+	c.expire()
+	c.exec(`select leat.make_partitions()`)
+	c.exec(`create function pause() returns trigger language plpgsql as 'begin perform pg_advisory_xact_lock(4711); return null; end';
+		create trigger pause after delete on leat.closed_partitions execute function pause()`)
+	gate, err := c.pool.Begin(t.Context())
+	require.NoError(t, err)
+	defer func() { _ = gate.Rollback(t.Context()) }()
+	_, err = gate.Exec(t.Context(), `select pg_advisory_xact_lock(4711)`)
+	require.NoError(t, err)
+
+	closed := make(chan error, 1)
+	go func() {
+		_, err := c.pool.Exec(t.Context(), `select leat_core.close_partitions()`)
+		closed <- err
+	}()
+	require.Eventually(t, func() bool {
+		return c.number(`select count(*) from pg_stat_activity where datname = current_database() and wait_event = 'advisory'`) == 1
+	}, time.Minute, 10*time.Millisecond)
+	require.NotZero(t, c.drop())
+	require.NotZero(t, c.number(`select count(*) from leat.closed_partitions c join leat_core.open_partitions() p using (high)`), "replaced")
+	require.NoError(t, gate.Rollback(t.Context()))
+	require.NoError(t, <-closed)
+	require.EqualValues(t, 1, c.number(`select count(*) from leat.poll('q', 1)`))
 }
 
 // A merged partition must be readable while leat.closed_partitions still describes the partitions that it has replaced.
