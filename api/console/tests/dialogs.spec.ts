@@ -231,7 +231,9 @@ async function check(page: Page, broker: Broker, { button, row, edit, result }: 
   await opener.click()
   await expect(confirm).toBeEnabled()
   if (!props.includes('preview')) {
-    const asked = (await page.requests()).filter((sent) => !before.has(sent) && /\/v1\/(?!channels\?|log\/identity)/.test(sent.url()))
+    const asked = (await page.requests()).filter(
+      (sent) => !before.has(sent) && /\/v1\/(?!channels\?|log\/identity)/.test(sent.url()),
+    )
     expect(asked.length, 'what a dialog asks the broker is its load or its preview').toBeLessThanOrEqual(
       Number(props.includes('load')),
     )

@@ -43,9 +43,7 @@ export function Backlogs({ of, listed }: { of: Schemas['Overview']; listed: Prob
               {b.throttled && <span class="quiet">limited to {b.deliveryRate}/s</span>}
             </td>
             <td>{consumersOf(b)}</td>
-            <td class="number">
-              {b.oldestMessageId ? span(b.waitSeconds) : '–'}
-            </td>
+            <td class="number">{b.oldestMessageId ? span(b.waitSeconds) : '–'}</td>
             <td class="number">
               <Figure of={b.ready} />
             </td>
@@ -143,15 +141,9 @@ export function Lags({ of }: { of: Schemas['Overview'] }) {
                 </span>
               </td>
               <td>{stream ? <ChannelLink name={stream} /> : 'event log'}</td>
-              <td>
-                {mirror ? (failed ? 'failed' : 'running') : readers > 0 ? `${readers} connected` : 'none'}
-              </td>
-              <td class="number">
-                {span(lag.lagSeconds)}
-              </td>
-              <td class="number">
-                {brief(lag.lag)}
-              </td>
+              <td>{mirror ? (failed ? 'failed' : 'running') : readers > 0 ? `${readers} connected` : 'none'}</td>
+              <td class="number">{span(lag.lagSeconds)}</td>
+              <td class="number">{brief(lag.lag)}</td>
               <td>{trend === 'growing' ? <span class="state dead">growing</span> : trend}</td>
             </tr>
           )

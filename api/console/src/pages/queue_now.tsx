@@ -426,12 +426,8 @@ function Failures({ of: channel }: { of: string }) {
                 <td class="whole">
                   <Why of={{ reason: f.reason }} />
                 </td>
-                <td class="number">
-                  {count(f.failures)}
-                </td>
-                <td class="number">
-                  {count(f.dead)}
-                </td>
+                <td class="number">{count(f.failures)}</td>
+                <td class="number">{count(f.dead)}</td>
                 <td>
                   <MessageLink id={f.lastMessage} channel={channel} />
                 </td>

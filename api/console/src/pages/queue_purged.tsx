@@ -107,9 +107,7 @@ export default function QueuePurged({ channel: { name } }: { channel: Schemas['C
                   <time dateTime={purge[0].at}>{moment(purge[0].at)}</time>
                 </td>
                 <td>{purge[0].actor}</td>
-                <td class="number">
-                  {count(messagesIn(purge))}
-                </td>
+                <td class="number">{count(messagesIn(purge))}</td>
                 <td>
                   <MessageLink id={purge[0].messageIds?.[0] ?? purge[0].messageRanges?.[0]?.[0] ?? 0} />
                 </td>

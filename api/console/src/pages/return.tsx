@@ -204,9 +204,7 @@ function Outcome({ of: { returned, circuitOpen, queues, skipped }, verb }: { of:
         <Table label="Messages that stay" head={['#Staying', 'Failed in', 'Why']} empty="">
           {skipped.map(({ reason, channel, messages, detail }) => (
             <tr key={`${reason} ${channel}`}>
-              <td class="number">
-                {count(messages)}
-              </td>
+              <td class="number">{count(messages)}</td>
               <td class="double">
                 {channel && reason === 'kept' ? (
                   <Link href={address('/dead-letters', { query: { channel } })} class="name">

@@ -423,9 +423,7 @@ const Row = memo(({ line, open, setOpen }: RowProps) => {
   return (
     <>
       <tr>
-        <td class="number">
-          {message.offset}
-        </td>
+        <td class="number">{message.offset}</td>
         <td class="double">
           <KeyName of={message.routingKey} />
         </td>

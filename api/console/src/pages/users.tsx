@@ -94,9 +94,7 @@ function Tokens({ of, editable }: { of: Schemas['Token'][]; editable: boolean })
       {of.map((token) => (
         <tr key={token.id}>
           <td class="lead">{token.user}</td>
-          <td class="whole">
-            {token.label || <code>{token.id}</code>}
-          </td>
+          <td class="whole">{token.label || <code>{token.id}</code>}</td>
           <td>
             <Ago at={token.createdAt} />
           </td>
