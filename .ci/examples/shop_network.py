@@ -5,8 +5,9 @@ import socket
 import threading
 from collections import Counter
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import urlsplit
 
 
 def reserve_port(stack: ExitStack) -> int:
@@ -51,12 +52,12 @@ class Charge(BaseHTTPRequestHandler):
 
 
 class Proxy:
-    """Forwards TCP connections to a local port, and notes which of some texts have passed."""
+    """Forwards TCP connections to the first of some local ports that is open, and notes which texts have passed."""
 
-    def __init__(self, target: int, *texts: bytes) -> None:
-        self.target, self.texts = target, texts
+    def __init__(self, targets: list[int], *texts: bytes) -> None:
+        self.targets, self.texts = targets, texts
         self.listener = socket.create_server(("127.0.0.1", 0))
-        self.address = f"127.0.0.1:{self.listener.getsockname()[1]}"
+        self.port = int(self.listener.getsockname()[1])
         self.ends: list[socket.socket] = []
         self.seen: set[bytes] = set()
         threading.Thread(target=self.accept, daemon=True).start()
@@ -64,11 +65,20 @@ class Proxy:
     def accept(self) -> None:
         with suppress(OSError):  # close ends it
             while True:
-                near, far = self.listener.accept()[0], socket.create_connection(("127.0.0.1", self.target))
+                near = self.listener.accept()[0]
+                if not (far := self.connect()):
+                    near.close()
+                    continue
                 self.ends += near, far
                 for source, sink in (near, far), (far, near):
                     sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                     threading.Thread(target=self.forward, args=[source, sink], daemon=True).start()
+
+    def connect(self) -> socket.socket | None:
+        for port in self.targets:
+            with suppress(ConnectionError):
+                return socket.create_connection(("127.0.0.1", port))
+        return None
 
     def forward(self, source: socket.socket, sink: socket.socket) -> None:
         with suppress(OSError):
@@ -86,6 +96,13 @@ class Proxy:
         for end in self.listener, *self.ends:
             disconnect(end)
             end.close()
+
+
+def balance(stack: ExitStack, brokers: list[str], *texts: bytes) -> tuple[Proxy, str]:
+    """Returns a load balancer that prefers the first of the brokers, and its URL."""
+    addresses = [urlsplit(url) for url in brokers]
+    proxy = stack.enter_context(closing(Proxy([address.port or 0 for address in addresses], *texts)))
+    return proxy, f"{addresses[0].scheme}://{addresses[0].hostname}:{proxy.port}"
 
 
 def disconnect(end: socket.socket) -> None:

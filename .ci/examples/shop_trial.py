@@ -16,20 +16,20 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any
-from urllib.parse import urlsplit
 
 import httpx
 import leat
 import psycopg
 from leat.testing import Broker
-from shop_network import Payments, Proxy, reserve_port
+from pages import Failure
+from shop_network import Payments, Proxy, balance, reserve_port
 
 HANDLERS = 8
 PATIENCE = 120  # seconds; only a trial that fails waits this long
 CUSTOMERS = "ann", "bob", "cy", "di", "ed", "flo"
 DEFAULT_ATTEMPTS, DEFAULT_RETRY_SECONDS = 5, 15  # of a replication point
 WRONG_PASSWORD = b"C28P01\0"  # the SQLSTATE in an error response of PostgreSQL
-RIGHTS = "--allow", "publish,consume:orders", "--allow", "consume:billing"
+RIGHTS = "--allow", "publish,consume:orders", "--allow", "consume:billing", "--allow", "publish:bookings"
 READERS = b"/billing/consume", b"/orders/subscribe"  # the requests of a worker that has started
 
 GATES = """
@@ -53,16 +53,14 @@ PUBLISHER = (
 )
 
 
-class Failure(Exception):
-    pass
-
-
-def wait_until(what: str, condition: Callable[[], object], check: Callable[[], None]) -> None:
+def wait_until(
+    what: str, condition: Callable[[], object], check: Callable[[], None], patience: float = PATIENCE
+) -> None:
     """Polls a condition. check raises if there is no point in waiting any longer."""
     began = time.monotonic()
     while not condition():
         check()
-        if (waited := time.monotonic() - began) > PATIENCE:
+        if (waited := time.monotonic() - began) > patience:
             raise Failure(f"waited in vain until {what}")
         time.sleep(min(0.05 + waited / 5, 1))  # on a busy machine, frequent polls would add to the load
 
@@ -97,11 +95,13 @@ WEB = httpx.Client(timeout=PATIENCE, trust_env=False, headers={"Connection": "cl
 class Instance:
     """The processes of a Procfile, with a port and a proxy to the broker of their own."""
 
-    def __init__(self, stack: ExitStack, folder: Path, environment: dict[str, str], broker: str, log: IO[str]) -> None:
+    def __init__(
+        self, stack: ExitStack, folder: Path, environment: dict[str, str], brokers: list[str], log: IO[str]
+    ) -> None:
         self.folder, self.log, port = folder, log, reserve_port(stack)
-        self.to_broker = stack.enter_context(closing(Proxy(urlsplit(broker).port or 0, *READERS)))
+        self.to_broker, url = balance(stack, brokers, *READERS)
         self.customers = f"http://127.0.0.1:{port}/customers"
-        self.environment = environment | {"PORT": str(port), "LEAT_URL": f"http://{self.to_broker.address}"}
+        self.environment = environment | {"PORT": str(port), "LEAT_URL": url}
         self.commands = dict(line.split(": ", 1) for line in (folder / "Procfile").read_text().splitlines())
         self.workers = [name for name in self.commands if name not in ("release", "web")]
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -134,6 +134,11 @@ class Instance:
             expect(f"the status of {name}", self.processes[name].returncode, 0)
         self.processes.clear()
 
+    def check(self) -> None:
+        for name, process in self.processes.items():
+            if process.poll() is not None:
+                raise Failure(f"{name} has ended with the status {process.returncode}")
+
     def clean_up(self) -> None:
         for name, process in self.processes.items():
             process.terminate() if name == "web" else process.kill()  # a web server has children to stop
@@ -146,31 +151,34 @@ class Instance:
 class Trial:
     """A shop with a broker, a database and a database role of its own. The stack removes them."""
 
-    def __init__(self, stack: ExitStack, folder: Path, environment: dict[str, str], users: bool) -> None:
+    def __init__(self, stack: ExitStack, folder: Path, environment: dict[str, str], released: bool) -> None:
+        self.released = released
+        """a shop of 1.15.0 passes no token, books nothing, and snoozes an order at a server error instead of at 429"""
         self.work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         log = stack.enter_context((self.work / "log").open("a"))
         self.broker = stack.enter_context(Broker(folder / "leat.yml"))
-        admin = create_user(self.broker.url, "", "trial", "--role", "admin") if users else ""
-        token = create_user(self.broker.url, admin, "shop", *RIGHTS) if users else ""
+        admin = create_user(self.broker.url, "", "trial", "--role", "admin") if not released else ""
+        token = create_user(self.broker.url, admin, "shop", *RIGHTS) if not released else ""
         self.client = stack.enter_context(leat.Client(self.broker.url, token=admin))
         self.db = stack.enter_context(psycopg.connect(self.broker.database_url, autocommit=True))
         self.payments = stack.enter_context(closing(Payments()))
-        self.to_database = stack.enter_context(closing(Proxy(self.db.info.port, WRONG_PASSWORD)))
+        self.payments.status_when_down = self.busy = 503 if released else 429
+        self.to_database = stack.enter_context(closing(Proxy([self.db.info.port], WRONG_PASSWORD)))
         self.role = f"shop_{self.db.info.dbname}"
         environment = environment | {
-            "DATABASE_URL": f"postgresql://{self.role}@{self.to_database.address}/{self.db.info.dbname}",
+            "DATABASE_URL": f"postgresql://{self.role}@127.0.0.1:{self.to_database.port}/{self.db.info.dbname}",
             "LEAT_TOKEN": token,
             "PGPASSFILE": str(self.work / "pgpass"),
             "PAYMENTS_URL": self.payments.url,
         }
-        self.instances = [Instance(stack, folder, environment, self.broker.url, log) for _ in range(2)]
+        self.instances = [Instance(stack, folder, environment, [self.broker.url], log) for _ in range(2)]
         self.orders: dict[str, tuple[str, int]] = {}
         """the customer and the cents of each order so far"""
 
     def run(self) -> None:
         steps = (
             self.deploy,  # one instance, under serializable
-            self.payments_are_down,
+            self.payments_are_busy,
             self.handlers_overlap,
             self.sessions_are_terminated,
             self.dependencies_fail,
@@ -206,12 +214,12 @@ class Trial:
         beside = "select tablename from pg_tables where schemaname = 'public' and tablename like 'leat%'"
         expect("tables that a migration tool would drop", self.db.execute(beside).fetchall(), [])
 
-    def payments_are_down(self) -> None:
+    def payments_are_busy(self) -> None:
         self.payments.is_up = lambda order: False
         self.publish_orders()
         self.wait("the read model has caught up", self.read_model_has_caught_up)
         self.place_order(self.instances[0])
-        self.wait("each order has met the outage", lambda: self.payments.calls.keys() == self.orders.keys())
+        self.wait("each order has been turned away", lambda: self.payments.calls.keys() == self.orders.keys())
         self.payments.is_up = lambda order: True
         self.wait_until_billed()
         expect("failed attempts", self.failed_attempts(), [])
@@ -241,7 +249,7 @@ class Trial:
             self.terminate_sessions()
 
     def dependencies_fail(self) -> None:
-        """Each attempt counts here, because a worker snoozes only when the payment service has a server error."""
+        """Each attempt counts here, because a worker snoozes only while the payment service is busy."""
         self.limit_backoff("3s")
         self.payments.is_up, self.payments.status_when_down = lambda order: False, 401
         self.db.execute("alter table customers add constraint outage check (false) not valid")
@@ -255,7 +263,7 @@ class Trial:
         time.sleep(DEFAULT_RETRY_SECONDS)
         self.wait("the default attempts are used up", lambda: attempts() > DEFAULT_ATTEMPTS)
         self.db.execute("alter table customers drop constraint outage")
-        self.payments.is_up, self.payments.status_when_down = lambda order: True, 503
+        self.payments.is_up, self.payments.status_when_down = lambda order: True, self.busy
         self.limit_backoff("200ms")
         self.wait("the second instance is ready", self.instances[1].is_ready)
 
@@ -332,17 +340,16 @@ class Trial:
         amounts = [(order, cents) for order, (_, cents) in self.orders.items()]
         expect_once("charges", self.payments.charged.items(), amounts)
         expect_once("invoices", self.db.execute("select order_id, cents from invoices"), amounts)
-        published = self.client.call("GET", "/v1/events", channel="receipts", kind="message.published", limit=1000)
-        receipts = [(event["payload"]["order"], event["payload"]["invoice"]) for event in published["events"]]
+        if not self.released:
+            expect_once("bookings", (booking["order"] for booking in self.published("bookings")), self.orders.keys())
+        receipts = [(receipt["order"], receipt["invoice"]) for receipt in self.published("receipts")]
         expect_once("receipts", receipts, self.db.execute("select order_id, id from invoices"))
         rows = self.db.execute("select name, orders, cents from customers")
         expect("the read model", {name: (count, cents) for name, count, cents in rows}, self.totals())
 
     def check(self) -> None:
         for instance in self.instances:
-            for name, process in instance.processes.items():
-                if process.poll() is not None:
-                    raise Failure(f"{name} has ended with the status {process.returncode}")
+            instance.check()
         expect("dead letters", [letter.fields.get("detail") for letter in self.client.dead_letters("billing")], [])
 
     def wait(self, what: str, condition: Callable[[], object]) -> None:
@@ -358,6 +365,10 @@ class Trial:
 
     def read_model_has_caught_up(self) -> bool:
         return bool(self.point()["next"] == len(self.orders))
+
+    def published(self, queue: str) -> list[Any]:
+        events = self.client.call("GET", "/v1/events", channel=queue, kind="message.published", limit=1000)["events"]
+        return [event["payload"] for event in events]
 
     def failures_of_point(self) -> int:
         events = self.client.call("GET", "/v1/events", channel="orders", kind="point.altered", limit=1000)["events"]
@@ -451,6 +462,6 @@ class Trial:
         file.replace(self.work / "pgpass")
 
 
-def run_trial(folder: Path, environment: dict[str, str], users: bool = True) -> None:
+def run_trial(folder: Path, environment: dict[str, str], released: bool = False) -> None:
     with ExitStack() as stack:
-        Trial(stack, folder, environment, users).run()
+        Trial(stack, folder, environment, released).run()

@@ -40,13 +40,13 @@ FAULTS = {
         "fastapi/shop/worker.py",
         "leat.Snooze(",
         "RuntimeError(",
-        "payments are down: ",
+        "payments are busy: ",
     ),
     "no wait for the read model": (
         "django/shop/views.py",
         'stored[0]["offset"]',
         "0",
-        "payments are down: the response to an order",
+        "payments are busy: the response to an order",
     ),
     "few retries of a queue": (
         "gorm/leat.yml",
@@ -205,7 +205,7 @@ def main(release: bool, faults: bool, only_lint: bool, no_lint: bool, names: lis
         return False
     if only_lint:
         return passes("lint", partial(lint, folders))
-    trial = partial(run_trial, users=not release)  # the examples of 1.15.0 cannot pass a token
+    trial = partial(run_trial, released=release)
     checks: Checks = {f"{folder.name}: trial": partial(trial, folder, install(folder)) for folder in folders}
     if not release and not no_lint:
         checks["lint"] = partial(lint, folders)

@@ -40,7 +40,7 @@ def test_orders_of_both_versions_count_against_the_limit(leat_broker, web):
 def test_billing_waits_for_the_payment_service(leat_broker, web, monkeypatch):
     bill = partial(workers.bill, leat_broker.client)
     leat_broker.publish("orders", OrderPlaced(order="ann-1", cents=500), key="ann")
-    monkeypatch.setattr(workers, "payments", payments(503))
+    monkeypatch.setattr(workers, "payments", payments(429))
     leat_broker.drain("billing", bill, decode=OrderPlaced)
     leat_broker.assert_published("receipts")
 

@@ -49,7 +49,7 @@ async def test_orders_of_both_versions_count_against_the_limit(leat_broker, clie
 
 async def test_billing_waits_for_the_payment_service(leat_broker, client, monkeypatch):
     await client.publish("orders", OrderPlaced(order="ann-1", cents=500), key="ann")
-    monkeypatch.setattr(worker, "payments", payments(503))
+    monkeypatch.setattr(worker, "payments", payments(429))
     await leat_broker.drain_async("billing", partial(worker.bill, client), decode=OrderPlaced)
     leat_broker.assert_published("receipts")
 

@@ -1,6 +1,7 @@
 channels:
   orders: {kind: stream, policy: {versioned: true}}
   billing: {}
+  bookings: {}
   receipts: {}
 links:
   - {source: orders, target: billing}

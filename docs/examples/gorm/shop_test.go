@@ -16,20 +16,20 @@ var (
 	receipt = map[string]any{"order": "ann-1", "invoice": 1}
 )
 
-// setup returns the shop on a broker and a database of its own, and a switch that takes its payment service down.
-func setup(t *testing.T) (s *shop, broker *leattest.Broker, down *atomic.Bool) {
+// setup returns the shop on a broker and a database of its own, and a switch that makes its payment service busy.
+func setup(t *testing.T) (s *shop, broker *leattest.Broker, busy *atomic.Bool) {
 	t.Helper()
-	broker, down = leattest.New(t, "leat.yml"), new(atomic.Bool)
+	broker, busy = leattest.New(t, "leat.yml"), new(atomic.Bool)
 	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		if down.Load() {
-			w.WriteHeader(http.StatusServiceUnavailable)
+		if busy.Load() {
+			w.WriteHeader(http.StatusTooManyRequests)
 		}
 	}))
 	t.Cleanup(service.Close)
 	s, err := open(broker.Client, broker.ApplicationURL(), service.URL)
 	require.NoError(t, err)
 	require.NoError(t, s.migrate(t.Context()))
-	return s, broker, down
+	return s, broker, busy
 }
 
 func TestOrdersOfBothVersionsCountAgainstTheLimit(t *testing.T) {
@@ -51,13 +51,13 @@ func TestOrdersOfBothVersionsCountAgainstTheLimit(t *testing.T) {
 
 func TestBillingWaitsForThePaymentService(t *testing.T) {
 	t.Parallel()
-	s, broker, down := setup(t)
+	s, broker, busy := setup(t)
 	broker.Publish("orders", "ann", order)
-	down.Store(true)
+	busy.Store(true)
 	broker.Drain("billing", s.bill)
 	broker.AssertPublished("receipts")
 
-	down.Store(false)
+	busy.Store(false)
 	broker.SkipDelays()
 	broker.Drain("billing", s.bill)
 	broker.AssertPublished("receipts", receipt)

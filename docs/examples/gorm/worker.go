@@ -24,6 +24,17 @@ func (s *shop) work(ctx context.Context) error {
 	return group.Wait()
 }
 
+// book publishes once, even if a retry or a recovery comes days later, because the dedup ID holds for the same cause.
+func (s *shop) book(ctx context.Context, order orderPlaced) error {
+	booking, err := client.Encode(map[string]any{"order": order.Order}, "")
+	if err != nil {
+		return err
+	}
+	booking.DedupID = "booking-" + order.Order
+	_, err = s.leat.Publish(ctx, "bookings", booking)
+	return err
+}
+
 // charge is outside any transaction, so the service gets a key by which it recognizes a repetition.
 func (s *shop) charge(ctx context.Context, order orderPlaced) error {
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, s.paymentsURL, strings.NewReader(fmt.Sprintf(`{"cents":%d}`, order.Cents)))
@@ -33,12 +44,12 @@ func (s *shop) charge(ctx context.Context, order orderPlaced) error {
 	request.Header = http.Header{"Content-Type": {"application/json"}, "Idempotency-Key": {order.Order}}
 	response, err := payments.Do(request)
 	if err != nil {
-		return client.Snooze(time.Second)
+		return err
 	}
 	defer response.Body.Close()
-	if response.StatusCode >= 500 {
+	if response.StatusCode == http.StatusTooManyRequests {
 		return client.Snooze(time.Second)
-	} else if response.StatusCode >= 300 {
+	} else if response.StatusCode >= 300 { // an outage fails the attempt, so the queue backs off, and raises an alert
 		return fmt.Errorf("the payment service responded with %s", response.Status)
 	}
 	return nil
@@ -48,6 +59,9 @@ func (s *shop) bill(ctx context.Context, d api.Delivery) error {
 	order, err := decode(d.Content)
 	if err != nil {
 		return client.DeadLetter(err)
+	}
+	if err := s.book(ctx, order); err != nil {
+		return err
 	}
 	if err := s.charge(ctx, order); err != nil {
 		return err

@@ -8,6 +8,7 @@ from django.db import connection
 from shop.events import OrderPlaced
 from shop.models import Customer, Invoice
 
+OFFSETS = "messaging.leat_offsets"
 inbox = leat.Inbox("billing", "messaging.leat_inbox")
 payments = httpx.Client()
 
@@ -15,13 +16,10 @@ payments = httpx.Client()
 def charge(order: OrderPlaced) -> None:
     """No transaction covers this call, so the service gets a key by which it recognizes a repetition."""
     headers = {"Idempotency-Key": order.order}
-    try:
-        response = payments.post(settings.PAYMENTS_URL, json={"cents": order.cents}, headers=headers)
-    except httpx.TransportError as error:
-        raise leat.Snooze("1s") from error
-    if response.is_server_error:
+    response = payments.post(settings.PAYMENTS_URL, json={"cents": order.cents}, headers=headers)
+    if response.status_code == 429:
         raise leat.Snooze("1s")
-    response.raise_for_status()
+    response.raise_for_status()  # an outage fails the attempt, so the queue backs off, and raises an alert
 
 
 def bill(client: leat.Client, message: leat.Message[OrderPlaced]) -> None:
@@ -31,6 +29,8 @@ def bill(client: leat.Client, message: leat.Message[OrderPlaced]) -> None:
         invoice = Invoice.objects.create(order_id=order.order, cents=order.cents)
         client.publish_tx(connection, "receipts", {"order": order.order, "invoice": invoice.pk})
 
+    # A retry or a recovery books nothing again, even days later, because the dedup ID holds for the same cause.
+    client.publish("bookings", {"order": order.order}, dedup_id=f"booking-{order.order}")
     charge(order)
     inbox.once(connection, message, write_invoice)
 
@@ -48,6 +48,18 @@ def add_order(_: object, event: leat.Message[OrderPlaced]) -> None:
 
 
 def projector(client: leat.Client) -> None:
-    client.project(
-        "orders", "customers", add_order, decode=OrderPlaced, connect=lambda: connection, table="messaging.leat_offsets"
+    client.project("orders", "customers", add_order, decode=OrderPlaced, connect=lambda: connection, table=OFFSETS)
+
+
+def rebuild_customers(client: leat.Client, names: list[str]) -> leat.RebuildResult:
+    """Repairs rows after a bug in add_order, and removes those of erased customers. The projector can keep running."""
+    return client.rebuild_keys(
+        "orders",
+        "customers",
+        add_order,
+        keys=names,
+        delete_rows=lambda _, name: Customer.objects.filter(name=name).delete(),
+        decode=OrderPlaced,
+        connect=lambda: connection,
+        table=OFFSETS,
     )

@@ -16,13 +16,10 @@ payments = httpx.AsyncClient()
 async def charge(order: OrderPlaced) -> None:
     """No transaction covers this call, so the service gets a key by which it recognizes a repetition."""
     headers = {"Idempotency-Key": order.order}
-    try:
-        response = await payments.post(PAYMENTS_URL, json={"cents": order.cents}, headers=headers)
-    except httpx.TransportError as error:
-        raise leat.Snooze("1s") from error
-    if response.is_server_error:
+    response = await payments.post(PAYMENTS_URL, json={"cents": order.cents}, headers=headers)
+    if response.status_code == 429:
         raise leat.Snooze("1s")
-    response.raise_for_status()
+    response.raise_for_status()  # an outage fails the attempt, so the queue backs off, and raises an alert
 
 
 async def bill(client: leat.AsyncClient, message: leat.Message[OrderPlaced]) -> None:
@@ -33,6 +30,8 @@ async def bill(client: leat.AsyncClient, message: leat.Message[OrderPlaced]) -> 
         await session.flush()  # assigns the ID
         await client.publish_tx(session, "receipts", {"order": order.order, "invoice": invoice.id})
 
+    # A retry or a recovery books nothing again, even days later, because the dedup ID holds for the same cause.
+    await client.publish("bookings", {"order": order.order}, dedup_id=f"booking-{order.order}")
     await charge(order)
     async with Session() as session:
         await inbox.once(session, message, write_invoice)

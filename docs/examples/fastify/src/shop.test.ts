@@ -40,7 +40,7 @@ test('orders of both versions count against the limit', async (t) => {
 test('billing waits for the payment service', async (t) => {
   const { broker, payments, bill } = await shop(t)
   await broker.publish('orders', order, { key: 'ann' })
-  payments.status = 503
+  payments.status = 429
   await broker.drain('billing', bill, { decode: OrderPlaced })
   await broker.assertPublished('receipts')
 

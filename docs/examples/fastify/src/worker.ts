@@ -13,13 +13,16 @@ async function charge(url: string, { order, cents }: OrderPlaced) {
     headers: { 'Content-Type': 'application/json', 'Idempotency-Key': order },
     body: JSON.stringify({ cents }),
     signal: AbortSignal.timeout(5000),
-  }).catch(() => undefined)
-  if (!response || response.status >= 500) throw new Snooze('1s')
+  })
+  if (response.status === 429) throw new Snooze('1s')
+  // An outage fails the attempt, so the queue backs off, and raises an alert.
   if (!response.ok) throw new Error(`the payment service responded with ${response.status}`)
 }
 
 export const billing = (client: Client, db: NodePgDatabase, paymentsUrl: string) => async (message: Delivery<OrderPlaced>) => {
   const { order, cents } = message.payload
+  // A retry or a recovery books nothing again, even days later, because the dedup ID holds for the same cause.
+  await client.publish('bookings', { order }, { dedupId: `booking-${order}` })
   await charge(paymentsUrl, message.payload)
   // The invoice, the receipt and the inbox's record of the message commit together.
   await inbox.once(db, message, async (tx) => {
