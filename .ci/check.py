@@ -216,7 +216,7 @@ def unselected_faults() -> list[str]:
     """Returns the planted faults whose change does not select the package of the test that finds them."""
     return [
         patch
-        for patch in git("ls-files", "*/testdata/faults/*.patch")
+        for patch in git("ls-files", "*/testdata/faults/*.patch", ":!.ci")
         if package_of(patch) not in select(re.findall(r"^\+\+\+ b/(.*)", read(patch), re.M)).packages | {SYSTEM}
     ]
 

@@ -101,6 +101,22 @@ def read(name: str) -> Page:
     return page
 
 
+def quote(name: str, text: str, changes: dict[str, str] | None = None, *, whole_block: bool = False) -> str:
+    """Returns the line of code that has a text in a page of docs, with the reader's names in place of the page's."""
+    page = (ROOT / "docs" / name).read_text()
+    blocks = [block["text"] or "" for block in BLOCK.finditer(page)]
+    inline = re.findall(r"`([^`\n]+)`", BLOCK.sub("", page))
+    pieces = blocks if whole_block else "".join(blocks).splitlines() + inline
+    if len(found := {piece for piece in pieces if text in piece}) != 1:
+        raise Failure(f"{name} has {len(found)} pieces of code with {text}")
+    code = str(found.pop())
+    for old, new in (changes or {}).items():
+        if old not in code:
+            raise Failure(f"{name}: the code with {text} lacks {old}")
+        code = code.replace(old, new)
+    return code
+
+
 def in_reading_order() -> list[str]:
     """Returns the README, and then the pages as the index lists them."""
     listed = re.findall(r"^- \[.*?\]\(([^)#]+\.md)\)", (ROOT / "docs/README.md").read_text(), re.M)

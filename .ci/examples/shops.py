@@ -1,20 +1,26 @@
 """Checks the example applications. .ci/shops describes the arguments."""
 
 import argparse
+import json
 import os
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext
 from functools import cache, partial
 from pathlib import Path
 
+from pages import Failure
+from programs import unchecked
+from shop_days import INCIDENTS, run_days
 from shop_network import reserve_port
-from shop_trial import WEB, Failure, expect, run_trial, status_of, wait_until
+from shop_trial import WEB, expect, run_trial, status_of, wait_until
+from terminal import PROGRAM
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -144,21 +150,66 @@ def upgraded_release() -> Path:
     return ROOT / "bin" / under
 
 
-def find_planted(name: str) -> None:
-    file, text, replacement, symptom = FAULTS[name]
+def altered(stack: ExitStack, file: str, text: str, replacement: str) -> Path:
+    """Returns a copy of an example in which a file has another text. The stack removes it."""
     example, _, path = file.partition("/")
-    folder = copy(EXAMPLES / example, f"shop-with-{name.replace(' ', '-')}")
+    under = stack.enter_context(tempfile.TemporaryDirectory(prefix="altered-shop-", dir=ROOT / "bin"))
+    folder = copy(EXAMPLES / example, Path(under).name)
     source = (folder / path).read_text()
     expect(f"{file} has {text}", text in source, True)
     (folder / path).write_text(source.replace(text, replacement))
+    return folder
+
+
+def expect_failure(trial: Callable[[], None], symptom: str) -> None:
     try:
-        run_trial(folder, install(folder))
+        trial()
     except Failure as failure:
         if not str(failure).startswith(symptom):
             raise
     else:
         raise Failure("the trial has passed")
-    shutil.rmtree(folder.parent)
+
+
+def find_planted(name: str) -> None:
+    file, text, replacement, symptom = FAULTS[name]
+    with ExitStack() as stack:
+        folder = altered(stack, file, text, replacement)
+        expect_failure(partial(run_trial, folder, install(folder)), symptom)
+
+
+def ten_days(incidents: Iterable[int], program: Path = PROGRAM) -> None:
+    if sys.platform != "linux" or not shutil.which("cc"):
+        unchecked("the shop's first ten days, because their clock needs Linux and a C compiler")
+        return
+    folder = EXAMPLES / "django"
+    with ExitStack() as stack:
+        release = partial(altered, stack, "django/shop/workers.py")
+        run_days(program, folder, install(folder), release, set(incidents))
+
+
+def find_patched(patch: Path) -> None:
+    """Builds Leat with a fault, and leaves the work tree as it is."""
+    text = patch.read_text()
+    [(incident, symptom)] = re.findall(r"^Found by: \.ci/shops --days (\d)\nSymptom: (.*)", text, re.M)
+    with tempfile.TemporaryDirectory() as name:
+        work, files = Path(name), re.findall(r"^\+\+\+ b/(.*)", text, re.M)
+        work.chmod(0o755)
+        run(ROOT, "cp", "--parents", *files, work)
+        run(work, "git", "apply", patch)
+        overlay, program = work / "overlay.json", work / "leat"
+        overlay.write_text(json.dumps({"Replace": {file: str(work / file) for file in files}}))
+        flags = "GOFLAGS=" + run(ROOT, ".ci/goflags").strip()
+        run(ROOT, "env", flags, "CGO_ENABLED=0", "go", "build", "-overlay", overlay, "-o", program, "./cmd/leat")
+        expect_failure(partial(ten_days, [int(incident)], program), symptom)
+
+
+def find_faults(names: list[str]) -> bool:
+    finders: Checks = {name: partial(find_planted, name) for name in FAULTS}
+    finders |= {patch.stem: partial(find_patched, patch) for patch in sorted(HERE.glob("testdata/faults/*.patch"))}
+    if set(names) - set(finders):
+        sys.exit(f"the faults are: {', '.join(finders)}")
+    return all_pass({f"finding {name}": finders[name] for name in names or finders})
 
 
 def passes(name: str, check: Callable[[], object]) -> bool:
@@ -199,7 +250,7 @@ def chosen(examples: Path, names: list[str]) -> list[Path]:
 
 def main(release: bool, faults: bool, only_lint: bool, no_lint: bool, names: list[str]) -> bool:
     if faults:
-        return all_pass({f"finding {name}": partial(find_planted, name) for name in FAULTS})
+        return find_faults(names)
     folders = chosen(upgraded_release() if release else EXAMPLES, names)
     if not all_pass({f"{folder.name}: build": partial(install, folder) for folder in folders}):
         return False
@@ -221,7 +272,10 @@ if __name__ == "__main__":
     parser.add_argument("--faults", action="store_true")
     parser.add_argument("--lint", action="store_true", dest="only_lint")
     parser.add_argument("--no-lint", action="store_true")
+    parser.add_argument("--days", nargs="*", type=int, choices=INCIDENTS)
     parser.add_argument("names", nargs="*")
-    arguments = parser.parse_args()
-    with nullcontext() if arguments.only_lint else sandbox():
-        sys.exit(not main(**vars(arguments)))
+    arguments = vars(parser.parse_args())
+    if (incidents := arguments.pop("days")) is not None:
+        sys.exit(not passes("the first ten days", partial(ten_days, incidents or INCIDENTS)))
+    with nullcontext() if arguments["only_lint"] else sandbox():
+        sys.exit(not main(**arguments))
