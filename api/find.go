@@ -22,6 +22,8 @@ type FindRequest struct {
 	Limit      int               `json:"limit,omitempty" minimum:"1" maximum:"1000" doc:"maximum number of messages; default 100"`
 	AcrossGaps bool              `json:"acrossGaps,omitempty" doc:"search on where positions are missing from the log, instead of events_gone; implied without since and from"`
 
+	IndexedValue string `json:"indexedValue,omitempty" maxLength:"255" doc:"a whole value that an index finds: a routingKey or dedupId or, in the archive, the value of any header. Send it before a search by text, to show exact matches at once. It cannot be combined with another condition on the content"`
+
 	Full        bool   `json:"full,omitempty" doc:"return whole payloads instead of excerpts, and each message's history. At 16 MiB, the search ends as at its limit"`
 	Ended       string `json:"ended,omitempty" enum:"acked,dead,discarded,expired,purged,redriven" doc:"only messages that have ended in this state. since and until then refer to their end"`
 	DeadLetters bool   `json:"deadLetters,omitempty" doc:"with ended: only messages that were dead letters then"`
@@ -46,7 +48,15 @@ type Found struct {
 	BeforeID domain.MessageID `json:"beforeId,omitempty" doc:"present if the limit was reached within a batch of copies. To search on, send it along with to = searched - 1"`
 	Complete bool             `json:"complete" doc:"true: the whole range is searched; false: the search has reached its limit, still runs, or could not read the archive"`
 
+	Scan *FindScan `json:"scan,omitempty" doc:"only in the lines of a search by text or payload that still runs: how much it reads, unless it reaches its limit"`
+
 	Missing [][2]domain.Position `json:"missing,omitempty" nullable:"false" doc:"first and last positions of the gaps of the log in the range. Their messages are lost, and cannot be found"`
 
 	Omitted []Omission `json:"omitted,omitempty" nullable:"false" doc:"what the response leaves out, apart from further pages"`
+}
+
+// FindScan says how much a search reads that no index narrows.
+type FindScan struct {
+	Events       int64 `json:"events" doc:"at most so many events"`
+	ArchiveBytes int64 `json:"archiveBytes,omitempty" doc:"size of the archive's files among them; absent until the search has reached the archive, and for a user who may not read all channels"`
 }

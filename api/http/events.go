@@ -43,7 +43,7 @@ var listEventsDoc = operation{
 		ticketParameter),
 	headers: []parameter{headerParameter[string]("Last-Event-ID", "Server-Sent Events only: continue after this position, instead of from; browsers send it")},
 	responses: []responseSpec{
-		jsonResponse[api.EventPage](http.StatusOK, "A page of events. An index finds those of a routingKey, a dedupId or a channel, and in the archive those of a routingKey or a kind. Otherwise a page searches a bounded part of the log, so it may be empty. There may be more events as long as there is a nextCursor."),
+		jsonResponse[api.EventPage](http.StatusOK, "A page of events. An index finds those of a routingKey, a dedupId or a channel, and in the archive also those of an actor or a kind. Otherwise a page searches a bounded part of the log, so it may be empty. There may be more events as long as there is a nextCursor."),
 		{http.StatusOK, "If Accept asks for NDJSON: all selected events, one in each line.", nil, ndjsonType},
 		{http.StatusOK, "", nil, sseType},
 		csvResponse,

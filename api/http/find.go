@@ -19,7 +19,7 @@ import (
 
 var findMessagesDoc = operation{
 	id: "findMessages", summary: "Find messages by any text, or by their routing key, dedupId, headers or payload, the newest first", readOnly: true,
-	description: "Without since and from, a search goes back through the log and the broker's archive until it reaches its limit. A search by routingKey or dedupId uses an index, except for dedupIds in the archive. Any other is a scan, in which a million messages take some seconds. Ask for NDJSON to get each message as soon as it is found.",
+	description: "Without since and from, a search goes back through the log and the broker's archive until it reaches its limit. A search by routingKey or dedupId uses an index, and in the archive so does one by headers. Any other is a scan, in which a million messages take some seconds. Ask for NDJSON to get each message as soon as it is found.",
 	bodies:      jsonBody[api.FindRequest](),
 	responses: []responseSpec{
 		jsonResponse[api.Found](http.StatusOK, "The messages, with their present state."),
@@ -59,7 +59,9 @@ func (s *server) findMessages(c *call) error {
 	ctx, release := s.streamingContext(c, func() {})
 	defer release()
 	search := func(ctx context.Context, progress func(queries.Found)) (queries.Found, error) {
-		found, err := s.Queries.Find(ctx, findFilterOf(&wire, channels), progress)
+		filter := findFilterOf(&wire, channels)
+		filter.HidesChannels = !s.hasRight(c, access.Read, "")
+		found, err := s.Queries.Find(ctx, filter, progress)
 		if wire.Channels == "" || strings.ContainsAny(wire.Channels, "*#") {
 			found.Omitted = append(found.Omitted, s.omittedByRights(c, access.Read)...)
 		}
@@ -104,7 +106,7 @@ func readingOnAfter(ctx context.Context, c *call, progress func(queries.Found)) 
 func findFilterOf(r *api.FindRequest, channels []domain.ChannelID) queries.FindFilter {
 	return queries.FindFilter{
 		Channels: channels, Text: r.Text, RoutingKey: r.RoutingKey, DedupID: r.DedupID, Content: queries.Content{Headers: r.Headers, Payload: r.Payload},
-		From: r.From, To: r.To, BeforeID: r.BeforeID, Limit: r.Limit, AcrossGaps: r.AcrossGaps,
+		From: r.From, To: r.To, BeforeID: r.BeforeID, Limit: r.Limit, AcrossGaps: r.AcrossGaps, IndexedValue: r.IndexedValue,
 		Since: *cmp.Or(r.Since, new(time.Time)), Until: *cmp.Or(r.Until, new(time.Time)),
 		Full: r.Full, Ended: queries.State(r.Ended), DeadLetters: r.DeadLetters, All: r.All,
 	}
@@ -139,7 +141,7 @@ func (s *server) permittedChannels(c *call, need access.Right, text string) (ids
 func (s *server) searchResultOf(c *call, f queries.Found, full bool) api.Found {
 	found := api.Found{
 		Messages: storedMessages(f.Messages, full), From: f.From, To: f.To, Searched: f.Searched, BeforeID: f.BeforeID, Complete: f.Complete,
-		Missing: f.Missing, Omitted: f.Omitted,
+		Missing: f.Missing, Omitted: f.Omitted, Scan: (*api.FindScan)(f.Scan),
 	}
 	for i, m := range f.Messages {
 		found.Messages[i].History = eventsWithoutPayloads(s.visibleEvents(c, m.History))

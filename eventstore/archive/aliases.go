@@ -23,6 +23,8 @@ type (
 
 	Snapshot = lookup.Snapshot
 	Channel  = lookup.Channel
+	Query    = lookup.Query
+	Step     = lookup.Step
 
 	ErasingSource  = erase.ErasingSource
 	ErasingLog     = erase.ErasingLog

@@ -12,26 +12,24 @@ import (
 	"leat/eventstore/archive/internal/filter"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
-	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/archive/internal/verify"
 	"leat/eventstore/domain"
 )
 
-var realGroupRows, realBlockBytes, realKeptBlocks = codec.GroupRows, codec.BlockBytes, lookup.CachedBlocks
+var realGroupRows, realBlockBytes = codec.GroupRows, codec.BlockBytes
 
 func init() { useSmallSizes() }
 
-// useSmallSizes shrinks Parquet row groups and index blocks to a hundredth of their real size, and makes readers cache
-// only a few blocks.
+// useSmallSizes shrinks Parquet row groups and index blocks to a hundredth of their real size.
 func useSmallSizes() {
-	codec.GroupRows, codec.BlockBytes, lookup.CachedBlocks = realGroupRows/100, realBlockBytes/100, 10
+	codec.GroupRows, codec.BlockBytes = realGroupRows/100, realBlockBytes/100
 }
 
 // UseRealSizes gives a benchmark the sizes that a broker uses.
 func UseRealSizes(b *testing.B) {
 	b.Helper()
-	codec.GroupRows, codec.BlockBytes, lookup.CachedBlocks = realGroupRows, realBlockBytes, realKeptBlocks
+	codec.GroupRows, codec.BlockBytes = realGroupRows, realBlockBytes
 	b.Cleanup(useSmallSizes)
 }
 

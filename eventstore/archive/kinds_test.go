@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -48,7 +47,7 @@ func archiveWithRareEvents(t *testing.T, format archive.Format) (l log, dir stri
 func scanKinds(t *testing.T, r *archive.Reader, kinds ...domain.Kind) (found []domain.Position, decoded int) {
 	t.Helper()
 	require.NoError(t, r.Read(t.Context(), func(s *archive.Snapshot) error {
-		return s.Scan(1, s.Last, false, time.Time{}, time.Time{}, kinds, "", func(e *wire.Event) (bool, error) {
+		return s.Scan(&archive.Query{Kinds: kinds}, 1, s.Last, false, func(e *wire.Event) (bool, error) {
 			decoded++
 			if slices.Contains(kinds, domain.Kind(e.Kind)) {
 				found = append(found, e.Position)
@@ -88,7 +87,7 @@ func TestSearchByKind(t *testing.T) {
 				searched, bySearch := searchKinds(t, l, dir, kinds...)
 				require.Equal(t, []domain.Position{701, 1501, 2301, 2302}, scanned, why)
 				require.Equal(t, scanned, searched, why)
-				if readsAll {
+				if readsAll && format == archive.Parquet { // of NDJSON, only the lines of these kinds are decoded
 					require.Equal(t, []int{len(l), len(l)}, []int{byScan, bySearch}, why)
 				} else {
 					require.Less(t, max(byScan, bySearch), len(l)/10, why)

@@ -204,7 +204,7 @@ func (s *lostSearch) addAccessEvents(ctx context.Context, archived *Snapshot, af
 		positions []domain.Position
 		times     []time.Time
 	)
-	err := archived.Scan(after+1, archived.Last, false, time.Time{}, time.Time{}, accessKinds, "", func(e *wire.Event) (bool, error) {
+	err := archived.Scan(&Query{Kinds: accessKinds}, after+1, archived.Last, false, func(e *wire.Event) (bool, error) {
 		if slices.Contains(accessKinds, domain.Kind(e.Kind)) {
 			events[e.Position] = e
 			positions = append(positions, e.Position)

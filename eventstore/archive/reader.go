@@ -51,6 +51,10 @@ func (r *Reader) ReadSealed(ctx context.Context, use func(eventstore.ArchivedLog
 	return r.Read(ctx, func(s *Snapshot) error { return use(lookup.ArchivedLog(s)) })
 }
 
+// AsScan returns the context for reads that may take long, or follow each other for long. They never take the last of a Reader's
+// slots, so that lookups of single messages do not wait for them.
+func AsScan(ctx context.Context) context.Context { return lookup.AsScan(ctx) }
+
 // SkipDamaged returns a context in which a Reader treats the damaged parts of an archive as empty, instead of failing.
 // Results may then be incomplete: skipped reports that as ArchiveDamaged, and returns nil if nothing was skipped.
 func SkipDamaged(ctx context.Context) (_ context.Context, skipped func() error) {
@@ -60,7 +64,7 @@ func SkipDamaged(ctx context.Context) (_ context.Context, skipped func() error) 
 // PlanErasure returns the plan for a dry run. It also lists the messages caused by the selected ones, even if the
 // selection does not erase them.
 func (r *Reader) PlanErasure(ctx context.Context, selection Selection) (*ErasurePlan, error) {
-	return erase.Plan(ctx, r.reader, selection, true)
+	return erase.Plan(AsScan(ctx), r.reader, selection, true)
 }
 
 // Comparison says how the log of a broker relates to an archive.

@@ -1,15 +1,18 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
 
+	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/eventdata"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/lookup"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/domain"
 	"leat/eventstore/progress"
@@ -22,14 +25,25 @@ type Filter struct {
 	Since, Until time.Time       // Since inclusive, Until exclusive
 	Kinds        []domain.Kind
 	MessageID    domain.MessageID // events that list this message
+	Channel      string
+	Actor        string // as for eventstore.IsActor
 	RoutingKey   string
+	DedupID      string
+}
+
+func (f *Filter) query() *Query {
+	q := &Query{Since: f.Since, Until: f.Until, Kinds: f.Kinds, MessageID: f.MessageID, Actor: f.Actor, Key: f.RoutingKey, DedupID: f.DedupID}
+	if f.Channel != "" {
+		q.Channels = []string{f.Channel}
+	}
+	return q
 }
 
 // Search visits the events that may match a filter, each with its line. The caller still has to check each event, except for its
 // position. Search reports each file that it opens to [progress.With].
 //
 // It checks the digest of a file before it visits the file's events, and stops at a damaged file with ArchiveDamaged, whose field
-// First says where to continue. Files that cannot match are neither read nor checked. In a search for kinds or for a message, the
+// First says where to continue. Files that cannot match are neither read nor checked. In a search for more than a period, the
 // same goes for blocks, so it may visit some events of a file before it meets damage there.
 func Search(ctx context.Context, location string, f Filter, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
 	dir, m, damage, err := layout.OpenDamaged(ctx, location)
@@ -39,81 +53,102 @@ func Search(ctx context.Context, location string, f Filter, visit func(e *wire.E
 	if begin := m.Files[0].From; f.From > 0 && f.From < begin {
 		return fmt.Errorf("the archive begins at position %d", begin)
 	}
-	s := &search{Filter: f, dir: dir, damage: damage, visit: visit, mayMatch: index.MayMatch(f.Since, f.Until, f.Kinds, f.RoutingKey)}
-	files := slices.DeleteFunc(slices.Clone(m.Files), func(file layout.File) bool { return !s.mayBeIn(&file) })
-	for i := range files {
+	s := &search{low: f.From, high: cmp.Or(f.To, m.Last()), query: f.query(), dir: dir, damage: damage, visit: visit}
+	err = lookup.NewReader(dir, false).ReadAt(ctx, &m, func(archived *Snapshot) (err error) {
+		if s.selector, err = lookup.Select(archived, s.query, s.low, s.high); err != nil {
+			return err
+		}
+		return s.run(ctx)
+	})
+	if errors.Is(err, layout.ErrStop) {
+		return nil
+	}
+	return err
+}
+
+// search is one call of Search.
+type search struct {
+	low, high domain.Position
+	query     *Query
+	selector  *lookup.Selector
+	dir       storage.Store
+	damage    *layout.DamageList
+	visit     func(e *wire.Event, line []byte) (more bool, err error)
+}
+
+func (s *search) run(ctx context.Context) error {
+	files := s.selector.Files()
+	step := progress.Step{Name: "reading the archive", Total: int64(len(files))}
+	for f, x := range lookup.Ahead(slices.Values(files), lookup.ReadsAtOnce, s.readIndex) {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		progress.Report(ctx, progress.Step{Name: "reading the archive", Done: int64(i), Total: int64(len(files))})
-		if err := s.readFile(ctx, &files[i]); errors.Is(err, layout.ErrStop) {
-			return nil
-		} else if err != nil {
+		progress.Report(ctx, step)
+		if err := s.readFile(ctx, f, x); err != nil {
+			return err
+		}
+		step.Done++
+	}
+	return nil
+}
+
+// readIndex returns nil if the index of a file would not help, or cannot be read.
+func (s *search) readIndex(f *layout.File) *index.Index {
+	if !s.query.NeedsIndexes() {
+		return nil
+	}
+	x, _ := f.ReadIndex(s.dir) // reading the whole file reports an outage
+	return x
+}
+
+func (s *search) readFile(ctx context.Context, f *layout.File, x *index.Index) error {
+	if x == nil {
+		return s.readWhole(ctx, f)
+	}
+	chunks, err := s.selector.Blocks(x)
+	switch {
+	case err != nil || len(chunks) == 0:
+		return err
+	case 2*len(slices.Concat(chunks...)) > len(x.Blocks): // one download is faster than a request for most chunks
+		return s.readWhole(ctx, f)
+	}
+	if err = s.readChunks(f, x, chunks); layout.Blamed(err) == nil {
+		return err
+	}
+	return s.checkDamage(ctx, f, err)
+}
+
+func (s *search) readChunks(f *layout.File, x *index.Index, chunks [][]int) error {
+	tail, err := f.ReadTail(s.dir, x)
+	if err != nil {
+		return f.Blame(err)
+	}
+	type fetched struct {
+		data codec.Pieces
+		err  error
+	}
+	fetch := func(blocks []int) fetched {
+		data, err := f.ReadChunk(s.dir, x, x.Blocks[blocks[0]].Chunk, tail)
+		return fetched{data, err}
+	}
+	for blocks, chunk := range lookup.Ahead(slices.Values(chunks), lookup.ReadsAtOnce, fetch) {
+		if chunk.err != nil {
+			return f.Blame(chunk.err)
+		}
+		if err := f.SiftChunk(x, blocks, chunk.data, s.query.Sieve(), s.visitEvent); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// search is one call of Search.
-type search struct {
-	Filter
-	dir      storage.Store
-	damage   *layout.DamageList
-	mayMatch func(*index.Keys) bool
-	visit    func(e *wire.Event, line []byte) (more bool, err error)
-}
-
-func (s *search) overlaps(first, last domain.Position) bool {
-	return last >= s.From && (s.To == 0 || first <= s.To)
-}
-
-func (s *search) may(k *index.Keys) bool {
-	return s.mayMatch(k) && (s.MessageID == 0 || index.HasAny(k.Named, s.MessageID))
-}
-
-// readsBlocks reports whether the search may read parts of files.
-func (s *search) readsBlocks() bool { return len(s.Kinds) > 0 || s.MessageID != 0 }
-
-// mayBeIn reports whether the manifest's entry of a file allows that it has wanted events.
-func (s *search) mayBeIn(f *layout.File) bool {
-	if !s.overlaps(f.From, f.To) {
-		return false
-	}
-	summary := f.ReadSummary()
-	return summary == nil || s.may(summary)
-}
-
-func (s *search) readFile(ctx context.Context, f *layout.File) error {
-	summary := f.ReadSummary()
-	// A file with many keys has no filter in the manifest, but its index has one for each block.
-	keyNeedsIndex := s.RoutingKey != "" && summary != nil && summary.Detailed() && len(summary.Terms) == 0
-	if !s.readsBlocks() && !keyNeedsIndex {
-		return s.readWhole(ctx, f)
-	}
-	x, err := f.ReadIndex(s.dir)
-	if err != nil || x == nil {
-		return s.readWhole(ctx, f)
-	}
-	blocks := slices.DeleteFunc(slices.Clone(x.Blocks), func(b index.Block) bool { return !s.overlaps(b.First, b.Last) || !s.may(&b.Keys) })
-	switch {
-	case len(blocks) == 0:
-		return nil
-	case !s.readsBlocks() || 2*len(blocks) > len(x.Blocks): // one download is faster than a request for most chunks
-		return s.readWhole(ctx, f)
-	}
-	err = f.EachInBlocks(s.dir, x, blocks, s.visitEvent)
-	if layout.Blamed(err) == nil {
-		return err
-	}
-	return s.checkDamage(ctx, f, err)
-}
-
 func (s *search) readWhole(ctx context.Context, f *layout.File) error {
-	if err := s.checkDamage(ctx, f, f.Verify(s.dir)); err != nil {
+	downloaded := storage.NewCache(s.dir)
+	defer downloaded.Close()
+	if err := s.checkDamage(ctx, f, f.Verify(downloaded)); err != nil {
 		return err
 	}
-	return f.Each(s.dir, s.visitEvent)
+	return f.Sift(downloaded, s.query.Sieve(), s.visitEvent)
 }
 
 // checkDamage returns ArchiveDamaged if the result of a read shows a file to be damaged, or if that was known.
@@ -131,7 +166,7 @@ func (s *search) checkDamage(ctx context.Context, f *layout.File, failure error)
 }
 
 func (s *search) visitEvent(e *wire.Event, line []byte) error {
-	if !s.overlaps(e.Position, e.Position) {
+	if e.Position < s.low || e.Position > s.high {
 		return nil
 	}
 	e.Kind = eventdata.CurrentKind(e)

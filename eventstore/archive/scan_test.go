@@ -38,5 +38,5 @@ func TestSearchSkipsFilesByTheirSummary(t *testing.T) {
 	withoutSummary, err := json.Marshal(m)
 	require.NoError(t, err)
 	d.put(d.data, withoutSummary)
-	require.True(t, isRead(open, first.At, "other"))
+	require.True(t, isRead(open, first.At, ""))
 }

@@ -18,7 +18,8 @@
 //     event of the log.
 //   - A search without a start covers the archive too. If it goes backwards, it opens the archive only when it has passed the
 //     beginning of the log (TestSearchesWithoutAStart).
-//   - At most two requests per broker read the archive at a time. Others wait up to 30 s, and then fail with overloaded.
+//   - At most three requests per broker read the archive at a time, and at most two of them are steps of searches. A step waits
+//     for its turn. A lookup waits up to 30 s, and then fails with overloaded.
 //   - If the archive cannot be read, has lost its files or belongs to another log, a request that needs it fails. The
 //     history of a kept dead letter does without its circuit events instead, also if the bucket is silent for 5 s.
 //   - Between an erasure and the rewrite of its file, a request for that message fails with busy, and searches skip it.

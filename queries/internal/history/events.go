@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/archive"
 	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/queries/internal/record"
@@ -156,6 +158,15 @@ func FilterMatches(f *EventsFilter, e *record.Event) bool {
 		(f.Actor == "" || eventstore.IsActor(e.Actor, f.Actor)) &&
 		(f.RoutingKey == nil || (e.RoutingKey != nil && *e.RoutingKey == *f.RoutingKey)) &&
 		(f.DedupID == "" || hasDedupID(e, f.DedupID))
+}
+
+// archiveQuery returns what narrows a search of the archive for the filter's events.
+func (f *EventsFilter) archiveQuery() *archive.Query {
+	q := &archive.Query{Since: f.Since, Until: f.Until, Kinds: f.Kinds, Actor: f.Actor, Key: *cmp.Or(f.RoutingKey, new("")), DedupID: f.DedupID}
+	if f.Channel != "" {
+		q.Channels = []string{f.Channel}
+	}
+	return q
 }
 
 func hasDedupID(e *record.Event, id string) bool {

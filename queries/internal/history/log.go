@@ -84,6 +84,11 @@ func (l *Log) Read(ctx context.Context, ask func(*View) error) error {
 	return l.runWithArchiveFallback(ctx, l.ReadDatabase, ask)
 }
 
+// Scan is Read for a step of a long query, which must not keep lookups from the archive.
+func (l *Log) Scan(ctx context.Context, ask func(*View) error) error {
+	return l.Read(archive.AsScan(ctx), ask)
+}
+
 // ReadOnPrimary is like Read, but never uses the replica.
 func (l *Log) ReadOnPrimary(ctx context.Context, ask func(*View) error) error {
 	return l.runWithArchiveFallback(ctx, func(_ context.Context, ask func(*Database) error) error { return ask(l.primary) }, ask)

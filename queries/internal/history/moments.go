@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/archive"
 	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 	"leat/queries/internal/stmt"
@@ -114,7 +115,7 @@ func (a *Archive) positionAtTime(at time.Time) (p domain.Position, err error) {
 	if err != nil {
 		return 0, err
 	}
-	err = a.Files.Scan(1, end-1, true, time.Time{}, at.Add(time.Microsecond), nil, "", func(e *wire.Event) (bool, error) {
+	err = a.Files.Scan(&archive.Query{Until: at.Add(time.Microsecond)}, 1, end-1, true, func(e *wire.Event) (bool, error) {
 		if !e.At.After(at) {
 			p = e.Position
 		}

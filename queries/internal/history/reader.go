@@ -43,7 +43,10 @@ type LogReader struct {
 	chunkFrom domain.Position // where the current forward read of the database has begun
 	scanned   []*record.Event // what the last scan of the archive has found, and Next has yet to return
 	scannedTo domain.Position // where that scan has ended
-	scannedAt time.Time       // the time of the last event that a scan has decoded
+	scannedAt time.Time       // roughly the time of that position
+
+	// hidesScanEnd means that a page goes on after that scan. Its cursor would tell a reader of one channel where others have a key.
+	hidesScanEnd bool
 
 	archiveFollows bool // after the remaining positions, the reader has yet to locate those in the archive
 }

@@ -1,11 +1,11 @@
 package history
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
 
+	"leat/eventstore/archive"
 	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 	"leat/eventstore/wire"
@@ -108,8 +108,8 @@ func (r *LogReader) readArchivedChunk(ctx context.Context, visit func(*record.Ev
 		r.scanned = nil
 		r.advanceTo(r.scannedTo)
 	}
-	r.scanWindow, r.windowWasCheap = Range{1, 0}, !r.nextIsArchived()
-	if r.windowWasCheap { // the reader has left the archive
+	r.scanWindow, r.windowWasCheap = Range{1, 0}, !r.nextIsArchived() || r.hidesScanEnd
+	if !r.nextIsArchived() {
 		r.scannedAt = time.Time{}
 	}
 	return nil
@@ -128,18 +128,20 @@ func (r *LogReader) ReadAheadBytes() (bytes int) {
 func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, last domain.Position, err error) {
 	f := &r.filter
 	maxBytes := min(r.maxBytes, max(targetChunkBytes, request.PageBytes(ctx)))
-	found, err := r.log.readArchive(ctx, func(a *Archive) error {
+	found, err := r.log.readArchive(archive.AsScan(ctx), func(a *Archive) error {
 		r.view.boundary = a.End + 1 // retention may have moved it
-		low := r.remaining.Low
-		high := min(r.remaining.High, a.End)
-		scanned := 0
+		step, err := a.Files.Step(f.archiveQuery(), r.remaining.Low, min(r.remaining.High, a.End), f.Backwards, maxWindowEvents)
+		if err != nil {
+			return err
+		}
+		r.hidesScanEnd = f.Channel != "" && (f.RoutingKey != nil && *f.RoutingKey != "" || f.DedupID != "") && !step.Unfiltered
 		size := 0
 		events = nil
-		last = high
+		last = step.High
 		if f.Backwards {
-			last = low
+			last = step.Low
 		}
-		return a.Files.Scan(low, high, f.Backwards, f.Since, f.Until, f.Kinds, *cmp.Or(f.RoutingKey, new("")), func(w *wire.Event) (bool, error) {
+		_, err = step.Each(f.Backwards, func(w *wire.Event) (bool, error) {
 			if e := record.FromWire(w); FilterMatches(f, e) {
 				if err := a.checkNotErasing(w); err != nil {
 					return false, err
@@ -150,14 +152,14 @@ func (r *LogReader) scanArchive(ctx context.Context) (events []*record.Event, la
 				events = append(events, e)
 				size = size + record.VariableSizeBytes(e) + record.DecodedEventBytes
 			}
-			scanned++
-			r.scannedAt = w.At
-			if scanned < maxWindowEvents && len(events) < r.eventsLeft && size < maxBytes {
+			if len(events) < r.eventsLeft && size < maxBytes {
 				return true, nil
 			}
 			last = w.Position
 			return false, nil
 		})
+		r.scannedAt = a.Files.TimeNear(last)
+		return err
 	})
 	if err == nil && !found {
 		err = eventsGoneError(r.view.boundary)

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"leat/eventstore/domain"
-	"leat/queries/internal/record"
 )
 
 // PeriodToSearch is like View.Period, but includes the events that retention has kept. Without a start, it ends at the
@@ -40,22 +39,21 @@ func (l *Log) WholePeriodToSearch(ctx context.Context, f EventsFilter, optional 
 	return p, err
 }
 
-// TimeAt returns the time of the event at a position, or zero if there is none.
+// TimeAt returns roughly the time of a position, or zero if that is not known.
 func (v *View) TimeAt(ctx context.Context, p domain.Position) (at time.Time, err error) {
-	var e *record.Event
 	err = v.ReadNewest(Range{p, p}, Readers{
-		InDatabase: func(db *Database, _ Range) (err error) {
-			e, err = db.event(ctx, p)
+		InDatabase: func(db *Database, _ Range) error {
+			e, err := db.event(ctx, p)
+			if e != nil {
+				at = e.At
+			}
 			return err
 		},
-		InArchive: func(a *Archive, _ Range) (err error) {
-			e, err = a.Event(ctx, p)
-			return err
+		InArchive: func(a *Archive, _ Range) error {
+			at = a.Files.TimeNear(p)
+			return nil
 		},
 	})
-	if e != nil {
-		at = e.At
-	}
 	return at, err
 }
 

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -144,7 +143,7 @@ func (a *archivedEffectLog) streamProgress(_ context.Context, c *channelIncarnat
 		return nil, err
 	}
 	scan := func(low domain.Position, backwards bool, kinds []domain.Kind, visit func(domain.Kind, *pointData) (more bool)) error {
-		return a.Files.Scan(max(low, stream.Declared), cutoff, backwards, time.Time{}, time.Time{}, kinds, "", func(e *wire.Event) (bool, error) {
+		return a.Files.Scan(&archive.Query{Kinds: kinds}, max(low, stream.Declared), cutoff, backwards, func(e *wire.Event) (bool, error) {
 			if e.Channel != c.name || !slices.Contains(kinds, domain.Kind(e.Kind)) {
 				return true, nil
 			}

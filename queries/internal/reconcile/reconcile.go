@@ -92,7 +92,7 @@ func Page(ctx context.Context, log *history.Log, bounds Bounds, f Filter) (page 
 		c, err = beginReconcile(ctx, log, bounds, &f)
 	}
 	if err == nil {
-		err = log.Read(ctx, func(v *history.View) error {
+		err = log.Scan(ctx, func(v *history.View) error {
 			r := &reconciler{Filter: &f, messageFilter: selects, cursor: c, view: v, bounds: bounds, streams: map[streamAt]*streamProgress{}}
 			err := r.run(v.ScanContext(ctx))
 			page = r.page

@@ -1,50 +1,66 @@
 package search
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"strings"
 
 	"leat/eventstore"
+	"leat/eventstore/archive"
 	"leat/eventstore/domain"
 	"leat/eventstore/wire"
 	"leat/queries/internal/history"
 	"leat/queries/internal/record"
 )
 
+// archivedHits searches the newest part of a range. It begins with few events, because those may have enough hits, and the next
+// page would decode the rest again.
 func archivedHits(ctx context.Context, a *history.Archive, f *FindFilter, all history.Range, limit int) (hits []searchHit, low domain.Position, err error) {
 	m, err := newSearchMatcher(ctx, a, f)
 	if err != nil {
 		return nil, 0, err
 	}
-	if !f.All {
-		return m.lastHits(ctx, all, maxFindEvents, limit)
+	if f.scansContent() && f.archiveBytes == 0 && !f.HidesChannels {
+		f.archiveBytes = a.Files.StoredBytes(all.Low, all.High)
 	}
-	// Every message is a hit, so the end of the window probably has enough. Each page would otherwise decode all of it.
-	if all.Low, err = a.Files.Window(m.channels, all.Low, all.High, maxFindEvents); err != nil {
-		return nil, 0, err
-	}
-	for !all.Empty() && len(hits) < limit {
-		more, from, err := m.lastHits(ctx, all, int64(limit), limit-len(hits))
+	q := m.query()
+	for left, full := int64(maxFindEvents), false; left > 0 && !full && !all.Empty() && len(hits) < limit; {
+		step, err := a.Files.Step(q, all.Low, all.High, true, min(max(int64(limit), f.archivedEvents), left))
+		if err != nil {
+			return nil, 0, err
+		}
+		more, err := m.lastHits(ctx, step, limit-len(hits))
 		if err != nil {
 			return nil, 0, err
 		}
 		hits = append(hits, more...)
-		all.High = from - 1
+		f.archivedEvents += step.Events
+		left -= step.Events
+		full = step.Full
+		all.High = step.Low - 1
 	}
-	return hits, all.Low, nil
+	f.hidesSteps = f.HidesChannels && f.namesValue()
+	if f.hidesSteps && len(hits) > 0 {
+		return hits, hits[len(hits)-1].position, nil
+	}
+	return hits, all.High + 1, nil
 }
 
-// lastHits searches roughly so many events at the end of a range, and returns the newest hits and the lowest position searched.
-func (m *archiveSearchMatcher) lastHits(ctx context.Context, all history.Range, events int64, limit int) (hits []searchHit, low domain.Position, err error) {
-	low, err = m.log.Files.LastArrivals(m.channels, m.RoutingKey, all.Low, all.High, events, func(e *wire.Event) (bool, error) {
+// lastHits returns the newest hits of a step, the newest first.
+func (m *archiveSearchMatcher) lastHits(ctx context.Context, step *archive.Step, limit int) (hits []searchHit, err error) {
+	_, err = step.Each(false, func(e *wire.Event) (bool, error) {
+		if !m.searchesChannel(e.Channel) {
+			return true, nil
+		}
 		more, err := m.hits(ctx, record.FromWire(e))
 		hits = append(hits, more...)
 		hits = hits[max(0, len(hits)-limit):]
 		return true, err
 	})
 	slices.Reverse(hits)
-	return hits, low, err
+	return hits, err
 }
 
 // archiveSearchMatcher evaluates a search filter on archived events, with the same conditions that findSQL applies to the live log.
@@ -52,7 +68,7 @@ type archiveSearchMatcher struct {
 	*FindFilter
 	log         *history.Archive
 	searchTerms searchTerms
-	channels    []string // nil: all
+	channels    []string // sorted; nil: all
 }
 
 func newSearchMatcher(ctx context.Context, a *history.Archive, f *FindFilter) (*archiveSearchMatcher, error) {
@@ -68,12 +84,31 @@ func newSearchMatcher(ctx context.Context, a *history.Archive, f *FindFilter) (*
 			m.channels = append(m.channels, c.Name)
 		}
 	}
+	slices.Sort(m.channels)
+	m.channels = slices.Compact(m.channels)
 	return m, err
+}
+
+func (m *archiveSearchMatcher) searchesChannel(name string) bool {
+	_, found := slices.BinarySearch(m.channels, name)
+	return found || m.channels == nil
+}
+
+// query returns what narrows the search.
+func (m *archiveSearchMatcher) query() *archive.Query {
+	return &archive.Query{
+		Arrivals: true, Since: m.Since, Until: m.Until, Channels: m.channels,
+		Key: *cmp.Or(m.RoutingKey, new("")), DedupID: m.DedupID, Value: m.IndexedValue,
+		Headers: slices.Sorted(maps.Values(m.Content.Headers)), Payload: slices.Sorted(maps.Values(m.Content.Payload)), Words: m.searchTerms,
+	}
 }
 
 // hits returns the messages in an event that match the search, in ID order. The caller has already filtered by channel.
 func (m *archiveSearchMatcher) hits(ctx context.Context, e *record.Event) (hits []searchHit, err error) {
 	if !m.Since.IsZero() && e.At.Before(m.Since) || !m.Until.IsZero() && !e.At.Before(m.Until) {
+		return nil, nil
+	}
+	if e.Kind != eventstore.MessagePublished && e.Kind != eventstore.MessageCopied {
 		return nil, nil
 	}
 	d := record.ArrivalDataOf(e)
@@ -92,11 +127,14 @@ func (m *archiveSearchMatcher) hits(ctx context.Context, e *record.Event) (hits 
 				continue
 			}
 			headers = record.MergeObjects(origin.Headers, e.Headers)
-			if m.channels == nil || slices.Contains(m.channels, origin.Channel) {
+			if m.searchesChannel(origin.Channel) {
 				dedupID = record.ArrivalDataOf(origin).DedupID
 			}
 		}
 		if m.DedupID != "" && (dedupID == nil || *dedupID != m.DedupID) || !m.Content.matchesHeaders(headers) || !m.Content.matchesPayload(origin.Payload) {
+			continue
+		}
+		if v := m.IndexedValue; v != "" && b.RoutingKey != v && *cmp.Or(dedupID, new("")) != v && !hasValue(headers, v) {
 			continue
 		}
 		h := searchHit{position: e.Position, id: b.ID}

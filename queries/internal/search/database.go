@@ -17,6 +17,9 @@ import (
 
 // liveHits searches the database. It matches a copy whose origin has moved to the archive by the archived content.
 func liveHits(ctx context.Context, v *history.View, db *history.Database, f *FindFilter, all history.Range, limit int) ([]searchHit, domain.Position, error) {
+	if f.IndexedValue != "" {
+		return liveHitsByValue(ctx, v, db, f, all, limit)
+	}
 	if f.All {
 		if l, err := listArrivals(ctx, db, f, all, limit); err != nil {
 			return nil, 0, err
@@ -48,8 +51,32 @@ func liveHits(ctx context.Context, v *history.View, db *history.Database, f *Fin
 		more, err = m.hits(ctx, &orphans[i])
 		hits = append(hits, more...)
 	}
+	return newestFirst(hits), low, err
+}
+
+// newestFirst sorts hits, and removes those that repeat.
+func newestFirst(hits []searchHit) []searchHit {
 	slices.SortFunc(hits, func(a, b searchHit) int { return compareHits(b, a) })
-	return slices.CompactFunc(hits, func(a, b searchHit) bool { return a.id == b.id }), low, err
+	return slices.CompactFunc(hits, func(a, b searchHit) bool { return a.id == b.id })
+}
+
+// liveHitsByValue looks a value up as a routing key and as a dedup ID, and returns the hits in the range that both lookups cover.
+func liveHitsByValue(ctx context.Context, v *history.View, db *history.Database, f *FindFilter, all history.Range, limit int) ([]searchHit, domain.Position, error) {
+	byKey := *f
+	byKey.IndexedValue = ""
+	byDedupID := byKey
+	byKey.RoutingKey = &f.IndexedValue
+	byDedupID.DedupID = f.IndexedValue
+	var hits []searchHit
+	for _, by := range []*FindFilter{&byKey, &byDedupID} {
+		more, low, err := liveHits(ctx, v, db, by, all, limit)
+		if err != nil {
+			return nil, 0, err
+		}
+		hits = append(hits, more...)
+		all.Low = low
+	}
+	return newestFirst(slices.DeleteFunc(hits, func(h searchHit) bool { return h.position < all.Low })), all.Low, nil
 }
 
 const findWindowStartSQL = `-- queries.findWindow
@@ -147,7 +174,7 @@ where ($6::text is null or coalesce(m.routing_key, '') = $6)
   and ($10 is null or position($10 in m.payload) > 0 or ` + hasEscapesSQL + `)
   and ($11 is null
       or strpos(case when $12 then lower(encode(m.payload, 'escape') collate "C") else encode(m.payload, 'escape') end, $11) > 0
-      or strpos(lower(` + searchableMetadataSQL + `), $11) > 0
+      or strpos(lower(lower(` + searchableMetadataSQL + ` collate "C") collate "default"), $11) > 0 -- ASCII first, because Turkish turns I into a dotless i
       or ` + hasEscapesSQL + `)
 order by m.position desc,
          m.id desc`

@@ -2,9 +2,9 @@ package search
 
 import (
 	"context"
-	"slices"
 
 	"leat/eventstore"
+	"leat/eventstore/archive"
 	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/eventstore/wire"
@@ -111,14 +111,17 @@ func archivedEndings(ctx context.Context, a *history.Archive, f *FindFilter, all
 	}
 	kind, _ := endingKind(f.Ended)
 	endings := history.EventsFilter{Since: f.Since, Until: f.Until, Kinds: []domain.Kind{kind}}
-	scanned := 0
-	low = all.Low
-	err = a.Files.Scan(all.Low, all.High, true, f.Since, f.Until, endings.Kinds, "", func(w *wire.Event) (bool, error) {
-		if e := record.FromWire(w); history.FilterMatches(&endings, e) && (m.channels == nil || slices.Contains(m.channels, e.Channel)) {
+	q := &archive.Query{Since: f.Since, Until: f.Until, Kinds: endings.Kinds, Channels: m.channels}
+	step, err := a.Files.Step(q, all.Low, all.High, true, maxFindEvents)
+	if err != nil {
+		return nil, 0, err
+	}
+	low = step.Low
+	_, err = step.Each(true, func(w *wire.Event) (bool, error) {
+		if e := record.FromWire(w); history.FilterMatches(&endings, e) && m.searchesChannel(e.Channel) {
 			hits = f.appendListed(hits, e.Position, e.MessageIDs, e.MessageRanges)
 		}
-		scanned++
-		if scanned < maxFindEvents && len(hits) < limit {
+		if len(hits) < limit {
 			return true, nil
 		}
 		low = w.Position

@@ -41,6 +41,7 @@ type FindFilter struct {
 	RoutingKey   *string
 	DedupID      string
 	Content      Content
+	IndexedValue string           // a routing key or dedup ID or, in the archive, the value of any header; it excludes other conditions
 	From, To     domain.Position  // positions of the messages' events, inclusive
 	BeforeID     domain.MessageID // within the event at To, select only messages with lower IDs; 0 selects all
 	Since, Until time.Time        // Since inclusive, Until exclusive; without Since and From, the search covers all history
@@ -52,16 +53,36 @@ type FindFilter struct {
 	DeadLetters bool         // with Ended: only messages that were dead letters then
 	All         bool         // select all messages of the channels and the period; it excludes other conditions
 
+	HidesChannels bool // the caller must learn nothing about other channels than those of the filter
+
 	endedSince     time.Time
-	window         int  // how many events the next step may scan
-	withoutArchive bool // a step has left out what only the archive has, so later ones do not wait for it again
+	archivedEvents int64 // how many events the steps have read from the archive
+	archiveBytes   int64 // see Scan
+	hidesSteps     bool  // where a step ends may depend on the values in hidden channels, so only its hits are reported
+	window         int   // how many events the next step may scan
+	withoutArchive bool  // a step has left out what only the archive has, so later ones do not wait for it again
 }
 
 // selectsArrivals reports whether the search looks for the events that published or copied messages, or else for their ends.
 func (f *FindFilter) selectsArrivals() bool { return f.All || f.selectsContent() }
 
 func (f *FindFilter) selectsContent() bool {
-	return f.RoutingKey != nil || f.DedupID != "" || len(parseSearchTerms(f.Text))+len(f.Content.Headers)+len(f.Content.Payload) > 0
+	return f.RoutingKey != nil || f.namesValue() || f.scansContent()
+}
+
+// namesValue reports whether the filter has a condition that the indexes of an archive cover.
+func (f *FindFilter) namesValue() bool {
+	return f.looksUpKey() || len(f.Content.Headers) > 0
+}
+
+// looksUpKey reports whether the filter has a condition that the key index covers.
+func (f *FindFilter) looksUpKey() bool {
+	return f.toKeyIndexQuery().HasKeyOrDedupID() || f.IndexedValue != ""
+}
+
+// scansContent reports whether the search looks for text or a payload's field, and no index narrows it.
+func (f *FindFilter) scansContent() bool {
+	return !f.namesValue() && len(parseSearchTerms(f.Text))+len(f.Content.Payload) > 0
 }
 
 func (f *FindFilter) toKeyIndexQuery() history.KeyIndexQuery {
@@ -92,7 +113,15 @@ type Found struct {
 	Missing  [][2]domain.Position // the gaps of the log in the range, which cannot be searched
 	Omitted  []spec.Omission      // what lies before the range, unless the filter has excluded it
 
+	Scan *Scan // in the steps of a search by text or payload
+
 	bytes int // of the payloads and histories so far
+}
+
+// Scan says how much a search reads, unless its limit ends it.
+type Scan struct {
+	Events       int64 // at most
+	ArchiveBytes int64 // the size of the files; 0 until the search has reached the archive
 }
 
 // Find searches from the newest message to the oldest, and calls progress, if not nil, after each part.
@@ -153,7 +182,7 @@ func Find(ctx context.Context, log *history.Log, f FindFilter, progress func(Fou
 
 // check refuses a filter without a condition on the messages themselves, unless it says All, because scripts erase what they find.
 func (f *FindFilter) check() error {
-	err := errors.Join(request.CheckText("text", f.Text), request.CheckText("dedupId", f.DedupID), f.checkEnding())
+	err := errors.Join(request.CheckText("text", f.Text), request.CheckText("dedupId", f.DedupID), request.CheckText("indexedValue", f.IndexedValue), f.checkEnding())
 	for name, value := range f.Content.Headers {
 		err = errors.Join(err, request.CheckText("headers", name+value))
 	}
@@ -162,6 +191,9 @@ func (f *FindFilter) check() error {
 	}
 	if f.All && (f.selectsContent() || f.Text != "" || f.Ended != "") {
 		err = errors.Join(err, request.InvalidField("all", "cannot be combined with a condition on the messages"))
+	}
+	if f.IndexedValue != "" && (f.RoutingKey != nil || f.DedupID+f.Text != "" || len(f.Content.Headers)+len(f.Content.Payload) > 0) {
+		err = errors.Join(err, request.InvalidField("indexedValue", "cannot be combined with another condition on the content"))
 	}
 	if err == nil && !f.selectsArrivals() && f.Ended == "" {
 		err = domain.NewError(domain.InvalidRequest,
@@ -172,7 +204,7 @@ func (f *FindFilter) check() error {
 
 // stepContext makes a step wait for its turn, unless it looks up a key.
 func (f *FindFilter) stepContext(ctx context.Context, v *history.View) context.Context {
-	if f.toKeyIndexQuery().HasKeyOrDedupID() {
+	if f.looksUpKey() {
 		return ctx
 	}
 	return v.ScanContext(ctx)
@@ -197,11 +229,13 @@ func searchInSteps(ctx context.Context, log *history.Log, f *FindFilter, period 
 	defer func() { found.Reached = time.Time{} }()
 	// Look further beyond the limit with each step, in case most events with a key are not messages.
 	for lookAhead := 1; found.Searched > low && f.wantsMore(ctx, found); lookAhead = min(4*lookAhead, maxFindCandidates) {
-		found.reportProgress(ctx)
+		if !f.hidesSteps {
+			found.reportProgress(ctx)
+		}
 		var step Found
 		var omitted []spec.Omission
 		f.window = f.windowAfter(found)
-		err := log.Read(ctx, func(v *history.View) (err error) {
+		err := log.Scan(ctx, func(v *history.View) (err error) {
 			step, err = continueSearch(f.stepContext(ctx, v), v, f, *found, low, lookAhead)
 			omitted = v.Omitted()
 			if err == nil && step.Searched > low && len(found.Messages)+len(step.Messages) < f.Limit { // the search goes on
@@ -217,8 +251,8 @@ func searchInSteps(ctx context.Context, log *history.Log, f *FindFilter, period 
 			step.Omitted = slices.Concat(step.Omitted, omitted)
 			f.withoutArchive = true
 		}
-		if progress != nil {
-			progress(step)
+		if progress != nil && (!f.hidesSteps || len(step.Messages) > 0) {
+			progress(f.withScan(step))
 		}
 		step.Messages = append(found.Messages, step.Messages...)
 		*found = step
@@ -226,6 +260,13 @@ func searchInSteps(ctx context.Context, log *history.Log, f *FindFilter, period 
 		f.BeforeID = step.BeforeID
 	}
 	return nil
+}
+
+func (f *FindFilter) withScan(step Found) Found {
+	if f.scansContent() {
+		step.Scan = &Scan{Events: int64(step.To + 1 - max(step.From, 1)), ArchiveBytes: f.archiveBytes}
+	}
+	return step
 }
 
 func (f *Found) reportProgress(ctx context.Context) {
@@ -239,7 +280,7 @@ func (f *Found) reportProgress(ctx context.Context) {
 func (f *FindFilter) windowAfter(found *Found) int {
 	searched := int(found.To + 1 - found.Searched)
 	window := maxFindEvents
-	if f.From == 0 && f.Since.IsZero() && !f.toKeyIndexQuery().HasKeyOrDedupID() {
+	if f.From == 0 && f.Since.IsZero() && !f.looksUpKey() {
 		window = min(max(2*searched, firstFindEvents), window)
 	}
 	if !f.Full || !f.selectsContent() || f.Limit <= maxFindCandidates {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/archive"
 	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 	"leat/eventstore/wire"
@@ -83,7 +84,8 @@ func rescheduled(a *history.Archive, queue string, from domain.Position) (map[do
 	if c, err := a.Files.Channel(queue, a.End); err != nil || c.Kind != spec.Queue && c.Kind != "" {
 		return nil, err
 	}
-	return dueTimes, a.Files.Scan(from, a.End, false, time.Time{}, time.Time{}, []domain.Kind{eventstore.MessageAltered}, "", func(e *wire.Event) (bool, error) {
+	altered := &archive.Query{Kinds: []domain.Kind{eventstore.MessageAltered}}
+	return dueTimes, a.Files.Scan(altered, from, a.End, false, func(e *wire.Event) (bool, error) {
 		if e.Kind == string(eventstore.MessageAltered) && e.Channel == queue && len(e.Data) == 0 && len(e.Messages) == 1 && e.DueAt != nil {
 			dueTimes[e.Messages[0]] = new(*e.DueAt)
 		}

@@ -141,6 +141,22 @@ func (c *Content) matchesHeaders(headers []byte) bool {
 	return true
 }
 
+// hasValue reports whether a JSON text has a string, number or boolean with a text, at any depth.
+func hasValue(object []byte, text string) bool {
+	d := jsontext.NewDecoder(bytes.NewReader(object), jsontext.AllowDuplicateNames(true))
+	for {
+		token, err := d.ReadToken()
+		if err != nil {
+			return false
+		}
+		parent, tokens := d.StackIndex(d.StackDepth())
+		isName := parent == '{' && tokens%2 == 1
+		if strings.ContainsRune(`"0tf`, rune(token.Kind())) && !isName && token.String() == text {
+			return true
+		}
+	}
+}
+
 // matchesPayload reports whether a payload is valid JSON and has the required value at every path in c.Payload.
 func (c *Content) matchesPayload(payload []byte) bool {
 	for path, text := range c.Payload {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/eventstore/archive"
 	"leat/eventstore/domain"
 	"leat/queries/internal/history"
 	"leat/queries/internal/stmt"
@@ -93,7 +94,7 @@ func newCausedMessageFinder(ctx context.Context, v *history.View) (find causedMe
 
 // ReadEffects returns the messages caused by any of the given messages, in ID order, up to limit.
 func ReadEffects(ctx context.Context, log *history.Log, causes []domain.MessageID, limit int) (effects []domain.MessageID, err error) {
-	err = log.ReadOnPrimary(ctx, func(v *history.View) error {
+	err = log.ReadOnPrimary(archive.AsScan(ctx), func(v *history.View) error {
 		find, complete, err := newCausedMessageFinder(ctx, v)
 		if err != nil {
 			return err

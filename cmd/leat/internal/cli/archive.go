@@ -119,7 +119,8 @@ func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
 	}
 	var damage []error
 	wanted := archive.Filter{
-		From: f.From, To: f.To, Since: f.Since, Until: f.Until, Kinds: f.Kinds, MessageID: f.MessageID, RoutingKey: *cmp.Or(f.RoutingKey, new("")),
+		From: f.From, To: f.To, Since: f.Since, Until: f.Until, Kinds: f.Kinds, MessageID: f.MessageID,
+		Channel: f.Channel, Actor: f.Actor, RoutingKey: *cmp.Or(f.RoutingKey, new("")), DedupID: f.DedupID,
 	}
 	err := archive.Search(c.ctx(), dir, wanted, visit)
 	for e := new(domain.Error); errors.As(err, &e) && e.Code == domain.ArchiveDamaged; { // go on after a damaged file

@@ -21,8 +21,8 @@ func findCommand(c *cli) *cobra.Command {
 		Long: "Find messages, the newest first, and show what became of them. The messages were published to the channels, or\n" +
 			"copied there; the argument is a pattern, such as orders.#, where * is one word and # any number of words.\n" +
 			"Without --since or --from, the search goes back through the log and the broker's archive until it reaches its\n" +
-			"limit. A search by --key or --dedup-id uses an index in PostgreSQL. In an archive, --key reads the index of\n" +
-			"each file, and --dedup-id reads the whole period. Any other search is a scan, which --since shortens.\n\n" +
+			"limit. A search by --key or --dedup-id uses an index, and in an archive so does one by --header. Any other\n" +
+			"search is a scan, which --since shortens. A long one by --text or --payload first says how much it will read.\n\n" +
 			"--text ignores case, and also matches inside longer words: eve@example.org finds steve@example.org. To export or\n" +
 			"erase one person's messages, use --payload, --header or --key, which compare whole values.\n\n" +
 			"--all lists the messages of the channels in a period, instead of searching for some. Without it, a search that has no\n" +
@@ -138,9 +138,14 @@ func (c *call) find(request api.FindRequest) error {
 	var (
 		last   api.Found // the last step in the output
 		failed error     // of the output
+		said   api.FindScan
 	)
 	found, count, err := c.findPages(request, func(f api.Found) error {
 		hide()
+		if f.Scan != nil && isNews(*f.Scan, said) {
+			said = *f.Scan
+			c.cmd.PrintErrln("leat:", scanText(said))
+		}
 		if failed == nil {
 			failed = out.writeStep(f.Messages)
 			last = f
@@ -170,6 +175,28 @@ func (c *call) find(request api.FindRequest) error {
 		c.reportIncomplete(advice...)
 	}
 	return withInterruptionNote(err, advice...)
+}
+
+// The sizes from which a scan is announced.
+const (
+	longScanEvents       = 1_000_000
+	longScanArchiveBytes = 1 << 20
+)
+
+// isNews reports whether the size of a scan is worth saying, given what was said before.
+func isNews(scan, said api.FindScan) bool {
+	return said.Events == 0 && scan.Events >= longScanEvents || said.ArchiveBytes == 0 && scan.ArchiveBytes >= longScanArchiveBytes
+}
+
+func scanText(scan api.FindScan) string {
+	text := "this search reads up to " + pluralize(scan.Events, "event")
+	switch {
+	case scan.ArchiveBytes >= 1e9:
+		text += fmt.Sprintf(", with %.1f GB of the archive", float64(scan.ArchiveBytes)/1e9)
+	case scan.ArchiveBytes > 0:
+		text += fmt.Sprintf(", with %.1f MB of the archive", float64(scan.ArchiveBytes)/1e6)
+	}
+	return text + "; --since shortens it, and --key or --dedup-id use an index"
 }
 
 // missingRows names the gaps of the log that may have changed a result.

@@ -55,6 +55,8 @@ type ChunkReader interface {
 	SkipTo(n int64) error
 	// Next returns a newly allocated event, or nil after the last one.
 	Next() (*wire.Event, error)
+	// Sift reads one event, which has to exist. It may return nil instead of decoding a line that keep rejects. keep may be nil.
+	Sift(keep func(line []byte) bool) (*wire.Event, error)
 	// Line returns the line of the event that Next has just returned, as Codec.Read gives it. It is valid until the next call.
 	Line() []byte
 	Close()

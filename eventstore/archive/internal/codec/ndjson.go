@@ -171,14 +171,28 @@ func (r *ndjsonReader) Next() (*wire.Event, error) {
 	for r.lines.Scan() {
 		r.eventsRead++
 		if r.skip == nil || !r.skip(r.lines.Bytes()) {
-			e := &wire.Event{}
-			if err := json.Unmarshal(r.lines.Bytes(), e, AnyPayload); err != nil {
-				return nil, fmt.Errorf("read an event: %w", cmp.Or(r.lines.Err(), err)) // a failed read also yields its incomplete last line
-			}
-			return e, nil
+			return r.decode()
 		}
 	}
 	return nil, r.lines.Err()
+}
+
+func (r *ndjsonReader) Sift(keep func(line []byte) bool) (*wire.Event, error) {
+	if err := r.SkipTo(r.eventsRead + 1); err != nil {
+		return nil, err
+	}
+	if keep != nil && !keep(r.lines.Bytes()) {
+		return nil, r.lines.Err()
+	}
+	return r.decode()
+}
+
+func (r *ndjsonReader) decode() (*wire.Event, error) {
+	e := &wire.Event{}
+	if err := json.Unmarshal(r.lines.Bytes(), e, AnyPayload); err != nil {
+		return nil, fmt.Errorf("read an event: %w", cmp.Or(r.lines.Err(), err)) // a failed read also yields its incomplete last line
+	}
+	return e, nil
 }
 
 func (r *ndjsonReader) Line() []byte { return r.lines.Bytes() }

@@ -261,6 +261,15 @@ func (r *rowGroupReader) Next() (_ *wire.Event, err error) {
 	return r.last, err
 }
 
+// Sift keeps all rows, because making a line costs more than decoding a row.
+func (r *rowGroupReader) Sift(func(line []byte) bool) (*wire.Event, error) {
+	e, err := r.Next()
+	if e == nil {
+		return nil, cmp.Or(err, io.ErrUnexpectedEOF)
+	}
+	return e, err
+}
+
 func (r *rowGroupReader) Line() []byte { return bytes.TrimSuffix(r.last.AppendLine(nil), []byte("\n")) }
 
 func (r *rowGroupReader) Close() { _ = recoverPanic(r.rows.Close) } // the error is irrelevant for an in-memory reader

@@ -2,7 +2,6 @@ package erase
 
 import (
 	"slices"
-	"time"
 
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/eventdata"
@@ -18,7 +17,7 @@ import (
 // erasure has no event there.
 func ChangedAfter(s *lookup.Snapshot, m *layout.Manifest, after domain.Position) ([]domain.Position, error) {
 	x := newErasures()
-	err := s.Scan(after+1, s.Last, false, time.Time{}, time.Time{}, []domain.Kind{eventstore.MessageErased}, "", func(e *wire.Event) (bool, error) {
+	err := s.Scan(&lookup.Query{Kinds: []domain.Kind{eventstore.MessageErased}}, after+1, s.Last, false, func(e *wire.Event) (bool, error) {
 		return true, x.addEvent(e)
 	})
 	changed := append(x.affectedPositions(), PositionsOf(lookup.Interrupted(s))...)

@@ -87,7 +87,7 @@ const maxRereadFiles = 4
 
 // searchFor returns a search for the events from low to high by which a selection finds its messages.
 func (p *planner) searchFor(r *Selection, ids []domain.MessageID, low, high domain.Position) (lookup.Search, error) {
-	arrives := index.MayArrive(r.toErasureSelection().Channels, nil)
+	arrives := index.MayArrive(r.toErasureSelection().Channels)
 	q := lookup.Search{Low: low, High: high, May: arrives}
 	if r.MessageIDs != nil {
 		q.May = func(k *index.Keys) bool { return arrives(k) && index.HasAny(k.Named, ids...) }
@@ -100,7 +100,7 @@ func (p *planner) searchFor(r *Selection, ids []domain.MessageID, low, high doma
 	// Only the headers narrow the search, so it begins with the messages that have them. A copy's origin may lie before low.
 	var origins []domain.MessageID
 	headers := erasure.ParseHeaders(r.Headers)
-	anywhere := lookup.Search{High: high, May: index.MayArrive(nil, nil)}.WithProbe(filter.NewProbe(wanted))
+	anywhere := lookup.Search{High: high, May: index.MayArrive(nil)}.WithProbe(filter.NewProbe(wanted))
 	err := lookup.Each(p.Snapshot, anywhere, func(e *wire.Event) (bool, error) {
 		if e.Origins == nil && eventdata.OriginsOf(e) != nil && headers.Match(e.Headers) {
 			origins = append(origins, domain.MessageID(e.Position))

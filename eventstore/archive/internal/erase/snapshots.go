@@ -46,7 +46,7 @@ func (p *planner) findSnapshots(events entityEvents, low domain.Position) (snaps
 	}
 	var candidates []candidate
 	keys := filter.NewProbe(filter.Keys(slices.Collect(maps.Keys(events))...))
-	err = lookup.Each(p.Snapshot, lookup.Search{Low: low, High: p.last, May: index.MayArrive(nil, nil)}.WithProbe(keys), func(e *wire.Event) (bool, error) {
+	err = lookup.Each(p.Snapshot, lookup.Search{Low: low, High: p.last, May: index.MayArrive(nil)}.WithProbe(keys), func(e *wire.Event) (bool, error) {
 		if e.Kind == string(eventstore.MessagePublished) && e.RoutingKey != nil && events[*e.RoutingKey] != nil {
 			if snapshot, ok := erasure.ParseSnapshot(e.Bytes()); ok {
 				candidates = append(candidates, candidate{snapshot, e.Position, e.Channel, *e.RoutingKey})

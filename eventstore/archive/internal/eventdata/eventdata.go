@@ -93,6 +93,11 @@ func CurrentKind(e *wire.Event) string {
 	return e.Kind
 }
 
+// MayBeRenamed reports whether CurrentKind may give an event of a stored kind another one.
+func MayBeRenamed(kind []byte) bool {
+	return bytes.HasPrefix(kind, []byte("replay.")) || string(kind) == string(eventstore.MessageRecovered)
+}
+
 // OriginsOf returns the origin IDs (IDs of the originally published messages) of the messages that an event publishes
 // or copies into its channel.
 func OriginsOf(e *wire.Event) []domain.MessageID {

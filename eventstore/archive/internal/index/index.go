@@ -317,21 +317,6 @@ func HasAny[T ~int64](s Spans, numbers ...T) bool {
 // Term is the hash of something that a filter can hold.
 type Term = filter.Term
 
-// KeyTerm returns the term of a routing key.
-func KeyTerm(key string) Term { return filter.TextTerm(key) }
-
-// KeyTerms returns the terms of routing keys.
-func KeyTerms(keys ...string) []Term {
-	terms := make([]Term, len(keys))
-	for i, key := range keys {
-		terms[i] = KeyTerm(key)
-	}
-	return terms
-}
-
-// CauseTerm returns the term of a cause.
-func CauseTerm(id domain.MessageID) Term { return filter.CauseTerm(id) }
-
 // Filter is a Bloom filter. Its first byte is the number of probes. An empty one may have any term.
 //
 // Each filter has a seed of its own. Otherwise files with the same keys would all have the same false positives.
@@ -369,23 +354,19 @@ func (f Filter) hasAny(terms []Term, seed int64) bool {
 	})
 }
 
-// MayArrive returns an index filter for the files and blocks whose events may publish or copy messages with the given
-// routing key into the given channels. A nil argument matches anything.
-func MayArrive(channels []string, key *string) func(*Keys) bool {
+// MayArrive returns an index filter for the files and blocks whose events may publish or copy messages into some channels.
+// nil stands for all channels.
+func MayArrive(channels []string) func(*Keys) bool {
 	hashes := ChannelKeys(channels)
-	terms := KeyTerms(eventdata.OrZero(key))
-	return func(k *Keys) bool {
-		return len(k.Arrivals) > 0 && (channels == nil || HasAny(k.Arrivals, hashes...)) && (eventdata.OrZero(key) == "" || k.MayHaveTerm(terms))
-	}
+	return func(k *Keys) bool { return len(k.Arrivals) > 0 && (channels == nil || HasAny(k.Arrivals, hashes...)) }
 }
 
-// MayMatch returns an index filter for the files and blocks that may have an event in a period, of some kinds and with a
-// routing key. Zero values match anything; the empty key is not indexed.
-func MayMatch(since, until time.Time, kinds []domain.Kind, key string) func(*Keys) bool {
-	terms := KeyTerms(key)
+// MayMatch returns an index filter for the files and blocks that may have an event in a period, and of some kinds. Zero values
+// match anything.
+func MayMatch(since, until time.Time, kinds []domain.Kind) func(*Keys) bool {
 	return func(k *Keys) bool {
 		inPeriod := k.Latest >= since.UnixMicro() && (until.IsZero() || time.UnixMicro(k.Earliest).Before(until))
-		return inPeriod && k.mayHaveAnyKind(kinds) && (key == "" || k.MayHaveTerm(terms))
+		return inPeriod && k.mayHaveAnyKind(kinds)
 	}
 }
 

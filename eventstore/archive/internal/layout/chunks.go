@@ -2,7 +2,6 @@ package layout
 
 import (
 	"bytes"
-	"cmp"
 	"fmt"
 	"io"
 
@@ -47,45 +46,25 @@ func (f *File) readRange(dir storage.Store, offset, size int64) ([]byte, error) 
 	return data, nil
 }
 
-// EachInBlocks is like Each, for some blocks of the file's index in their order. It reads and verifies only their chunks.
-func (f *File) EachInBlocks(dir storage.Store, x *index.Index, blocks []index.Block, visit func(e *wire.Event, line []byte) error) error {
-	tail, err := f.ReadTail(dir, x)
+// SiftChunk is like Sift, for the blocks with some numbers in one chunk, given the result of ReadChunk.
+func (f *File) SiftChunk(x *index.Index, blocks []int, data codec.Pieces, keep func(line []byte) bool, visit func(e *wire.Event, line []byte) error) error {
+	chunk := x.Blocks[blocks[0]].Chunk
+	events, err := codec.Of(f.Format).Open(data, f.Size, chunk, &x.Chunks[chunk])
 	if err != nil {
-		return f.Blame(err)
+		return f.unreadable(err)
 	}
-	for len(blocks) > 0 {
-		chunk := blocks[0].Chunk
-		n := 1
-		for n < len(blocks) && blocks[n].Chunk == chunk {
-			n++
-		}
-		data, err := f.ReadChunk(dir, x, chunk, tail)
-		if err != nil {
-			return f.Blame(err)
-		}
-		events, err := codec.Of(f.Format).Open(data, f.Size, chunk, &x.Chunks[chunk])
-		if err != nil {
+	defer events.Close()
+	for _, n := range blocks {
+		if err := events.SkipTo(x.Blocks[n].Skip); err != nil {
 			return f.unreadable(err)
 		}
-		err = f.eachInChunk(events, blocks[:n], visit)
-		events.Close()
-		if err != nil {
-			return err
-		}
-		blocks = blocks[n:]
-	}
-	return nil
-}
-
-func (f *File) eachInChunk(events codec.ChunkReader, blocks []index.Block, visit func(e *wire.Event, line []byte) error) error {
-	for i := range blocks {
-		if err := events.SkipTo(blocks[i].Skip); err != nil {
-			return f.unreadable(err)
-		}
-		for range blocks[i].Events {
-			e, err := events.Next()
+		for range x.Blocks[n].Events {
+			e, err := events.Sift(keep)
+			if err != nil {
+				return f.unreadable(err)
+			}
 			if e == nil {
-				return f.unreadable(cmp.Or(err, io.ErrUnexpectedEOF))
+				continue
 			}
 			if err := visit(e, events.Line()); err != nil {
 				return err

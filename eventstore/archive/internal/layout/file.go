@@ -64,7 +64,12 @@ func (f *File) checkDigest(dir storage.Store, content io.Reader) error {
 var ErrStop = errors.New("enough")
 
 // Each visits the events of a file until an error.
-func (f *File) Each(dir storage.Store, visit func(e *wire.Event, line []byte) error) (err error) {
+func (f *File) Each(dir storage.Store, visit func(e *wire.Event, line []byte) error) error {
+	return f.Sift(dir, nil, visit)
+}
+
+// Sift is like Each, but may leave out the events whose lines keep rejects, unless that is nil.
+func (f *File) Sift(dir storage.Store, keep func(line []byte) bool, visit func(e *wire.Event, line []byte) error) (err error) {
 	file, err := dir.Open(f.Name, f.Size)
 	if err != nil {
 		return f.Blame(err)
@@ -74,7 +79,17 @@ func (f *File) Each(dir storage.Store, visit func(e *wire.Event, line []byte) er
 		events int64
 		failed error // error returned by visit
 	)
-	err = codec.Of(f.Format).Read(file, func(e *wire.Event, line []byte) error {
+	reader := codec.Of(f.Format)
+	if keep != nil && f.Format == codec.NDJSON {
+		reader = codec.NDJSONCodec{Skip: func(line []byte) bool {
+			if keep(line) {
+				return false
+			}
+			events++
+			return true
+		}}
+	}
+	err = reader.Read(file, func(e *wire.Event, line []byte) error {
 		events++
 		failed = visit(e, line)
 		return failed

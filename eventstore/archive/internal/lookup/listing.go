@@ -19,7 +19,6 @@ const groupFiles = 256
 type indexedFile struct {
 	*layout.File
 	summary atomic.Pointer[index.Keys] // nil: no summary, so the index must be read
-	index   atomic.Pointer[index.Index]
 }
 
 // fileList is the files of one version of the manifest. Snapshots share it, so a change makes a new one.
@@ -131,12 +130,12 @@ func (r *Reader) take(i int, entry *layout.File, inPart bool) {
 	r.files[i] = f
 	if old != nil && old.SHA256 == entry.SHA256 && reflect.DeepEqual(old.Summary(), entry.Summary()) {
 		f.summary.Store(old.summary.Load())
-		f.index.Store(old.index.Load())
 		return
 	}
 	f.summary.Store(entry.Summary())
 	if old != nil { // the file or its index was replaced, so drop cached events, which may hold erased data
 		r.evictEvents()
+		r.indexes.remove(old.SHA256)
 	}
 	if i/groupFiles < len(r.groups) {
 		r.groups[i/groupFiles].stale = true

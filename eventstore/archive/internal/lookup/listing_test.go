@@ -122,8 +122,8 @@ func requireFilesFor(t *testing.T, s *Snapshot, m *layout.Manifest, random *rand
 	id := []domain.Position{7, position()}[random.IntN(2)]
 	tests := []func(*index.Keys) bool{
 		func(k *index.Keys) bool { return index.HasAny(k.Named, id) },
-		index.MayMatch(time.Time{}, time.UnixMicro(int64(id)), nil, ""),
-		index.MayMatch(time.Time{}, time.Time{}, []domain.Kind{"message.altered"}, ""),
+		index.MayMatch(time.Time{}, time.UnixMicro(int64(id)), nil),
+		index.MayMatch(time.Time{}, time.Time{}, []domain.Kind{"message.altered"}),
 		(*index.Keys).MayErase,
 	}
 	q := Search{Low: position() / 3, High: position(), backwards: random.IntN(2) == 0, May: tests[random.IntN(len(tests))]}

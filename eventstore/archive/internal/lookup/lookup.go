@@ -72,12 +72,7 @@ func (s *Snapshot) Effects(causes []domain.MessageID, high domain.Position, limi
 		_, found := slices.BinarySearch(causes, id)
 		return found
 	}
-	terms := make([]index.Term, len(causes))
-	for i, id := range causes {
-		terms[i] = index.CauseTerm(id)
-	}
-	q := Search{Low: domain.Position(causes[0]), High: high, May: func(k *index.Keys) bool { return index.HasAny(k.Causes, causes...) && k.MayHaveTerm(terms) }}
-	err = Each(s, q, func(e *wire.Event) (bool, error) {
+	err = s.Scan(&Query{Causes: causes}, domain.Position(causes[0]), high, false, func(e *wire.Event) (bool, error) {
 		if slices.ContainsFunc(eventdata.CausesOf(e), wanted) {
 			effects = append(effects, domain.MessageID(e.Position))
 		}
@@ -88,28 +83,11 @@ func (s *Snapshot) Effects(causes []domain.MessageID, high domain.Position, limi
 
 // Arrivals visits the events from low to high that publish or copy messages to some channels, in order. nil stands for all channels.
 func (s *Snapshot) Arrivals(channels []string, low, high domain.Position, visit func(*wire.Event) (more bool, err error)) error {
-	return s.eachArrivalEvent(channels, nil, low, high, visit)
-}
-
-// LastArrivals visits the most recent events between low and high that publish or copy messages to the given channels.
-// It reads roughly the given number of events (see Window), and returns the position where it started. Given a routing
-// key, it skips most events without that key.
-func (s *Snapshot) LastArrivals(
-	channels []string, key *string, low, high domain.Position, events int64, visit func(*wire.Event) (more bool, err error),
-) (domain.Position, error) {
-	low, err := s.searchWindowStart(index.MayArrive(channels, key), low, high, events)
-	if err != nil {
-		return 0, err
-	}
-	return low, s.eachArrivalEvent(channels, key, low, high, visit)
-}
-
-func (s *Snapshot) eachArrivalEvent(channels []string, key *string, low, high domain.Position, visit func(*wire.Event) (more bool, err error)) error {
 	wanted := map[string]bool{}
 	for _, name := range channels {
 		wanted[name] = true
 	}
-	return Each(s, Search{Low: low, High: high, May: index.MayArrive(channels, key)}, func(e *wire.Event) (bool, error) {
+	return s.Scan(&Query{Arrivals: true, Channels: channels}, low, high, false, func(e *wire.Event) (bool, error) {
 		if eventdata.OriginsOf(e) == nil || channels != nil && !wanted[e.Channel] {
 			return true, nil
 		}
@@ -135,37 +113,6 @@ func (s *Snapshot) FirstSince(at time.Time, low, high domain.Position) (domain.P
 		return i < 0, err
 	})
 	return first, err
-}
-
-// Window returns the position from which a scan for the given channels' messages (see Arrivals) reads roughly the given
-// number of events before it reaches position high. It rounds to whole compressed chunks, which can only be read
-// forwards.
-func (s *Snapshot) Window(channels []string, low, high domain.Position, events int64) (domain.Position, error) {
-	return s.searchWindowStart(index.MayArrive(channels, nil), low, high, events)
-}
-
-func (s *Snapshot) searchWindowStart(may func(*index.Keys) bool, low, high domain.Position, events int64) (domain.Position, error) {
-	for _, f := range slices.Backward(s.files[:min(s.fileIndexAt(high)+1, len(s.files))]) {
-		if f.To < low {
-			break
-		}
-		if summary := f.summary.Load(); summary != nil && !may(summary) {
-			continue
-		}
-		x, err := s.loadIndex(f)
-		if err != nil {
-			return 0, err
-		}
-		for _, b := range slices.Backward(x.Blocks) {
-			if b.First <= high && may(&b.Keys) {
-				events -= b.Events
-			}
-			if events <= 0 && b.Skip == 0 {
-				return max(low, b.First), nil
-			}
-		}
-	}
-	return low, nil
 }
 
 // ChannelNames returns the names of all channels that were declared or got messages. They are in the order of their first

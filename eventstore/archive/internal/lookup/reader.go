@@ -5,12 +5,12 @@ import (
 	"context"
 	"errors"
 	"io/fs"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"leat/eventstore/archive/internal/codec"
+	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/domain"
@@ -18,21 +18,17 @@ import (
 	"leat/eventstore/wire"
 )
 
-// The maximum number of concurrent lookups per Reader, and how long further ones wait.
+// The maximum number of concurrent lookups per Reader, how many of them may be scans, and how long further ones wait.
 const (
-	maxConcurrentReads = 2
+	maxConcurrentReads = 3
+	maxConcurrentScans = maxConcurrentReads - 1
 	readerTimeout      = 30 * time.Second
 )
 
-// CachedBlocks is how many index entries a Reader caches between lookups. Each takes a few KiB. Tests lower it.
-var CachedBlocks int64 = 20_000
-
-// maxCachedBlocks limits the cached index entries during a lookup.
-const maxCachedBlocks = 50_000
-
-// Sizes of a Reader's caches of decoded events, compressed chunks and Merkle trees. They speed up proofs of a message
+// Sizes of a Reader's caches of indexes, decoded events, compressed chunks and Merkle trees. They speed up proofs of a message
 // flow, which do one lookup per message and mostly read the same data.
 const (
+	maxCachedIndexBytes = 96 << 20
 	maxCachedEventBytes = 32 << 20
 	maxCachedChunkBytes = 32 << 20
 	maxCachedTreeBytes  = 8 << 20
@@ -44,17 +40,19 @@ const decodedEventOverhead = 256
 
 // Reader holds the manifest and the caches that the lookups in an archive share. It is safe for concurrent use.
 type Reader struct {
-	dir               storage.Store
-	readSlots         semaphore
-	manifestSlot      semaphore // taken before mu to read the manifest, because a wait for mu cannot be given up
-	stalls            stalls
-	Bytes             atomic.Int64 // bytes read so far, for tests and benchmarks
-	cachedIndexBlocks atomic.Int64 // number of blocks in the cached indexes
-	servesErasure     bool         // the reader serves an erasure, which searches repeatedly, so upgrade outdated indexes
+	dir           storage.Store
+	readSlots     semaphore
+	scanSlots     semaphore // taken by a scan before its read slot
+	manifestSlot  semaphore // taken before mu to read the manifest, because a wait for mu cannot be given up
+	stalls        stalls
+	Bytes         atomic.Int64 // bytes read so far, for tests and benchmarks
+	servesErasure bool         // the reader serves an erasure, which searches repeatedly, so upgrade outdated indexes
 
-	blocks lruCache[[]*wire.Event]
-	chunks lruCache[codec.Pieces]
-	trees  lruCache[[]tree.Stored]
+	indexes lruCache[domain.Digest, *index.Index]
+	probes  lruCache[string, *probed]
+	blocks  lruCache[Fragment, []*wire.Event]
+	chunks  lruCache[Fragment, codec.Pieces]
+	trees   lruCache[Fragment, []tree.Stored]
 
 	mu             sync.Mutex // held while the manifest is read
 	listing        *layout.Listing
@@ -69,6 +67,7 @@ func NewReader(dir storage.Store, erasing bool) *Reader {
 	return &Reader{
 		dir:           dir,
 		readSlots:     make(semaphore, maxConcurrentReads),
+		scanSlots:     make(semaphore, maxConcurrentScans),
 		manifestSlot:  make(semaphore, 1),
 		stalls:        stalls{signal: make(chan struct{})},
 		servesErasure: erasing,
@@ -109,8 +108,22 @@ func (r *Reader) ReadOptional(ctx context.Context, use func(*Snapshot) error) er
 	return err
 }
 
+type scanContextKey struct{}
+
+// AsScan returns the context for reads that may take long, or follow each other for long. They leave a slot to the others, and wait
+// for their turn without a time limit.
+func AsScan(ctx context.Context) context.Context {
+	return context.WithValue(ctx, scanContextKey{}, true)
+}
+
 // read stops waiting for other lookups when stalled is closed.
 func (r *Reader) read(ctx context.Context, stalled <-chan struct{}, use func(*Snapshot) error) error {
+	if ctx.Value(scanContextKey{}) != nil {
+		if err := r.scanSlots.acquire(ctx, stalled); err != nil {
+			return err
+		}
+		defer r.scanSlots.release()
+	}
 	if err := r.acquireReadSlot(ctx, stalled); err != nil {
 		return err
 	}
@@ -174,18 +187,7 @@ func (r *Reader) snapshot(ctx context.Context, stale bool) (*Snapshot, error) {
 			return nil, err
 		}
 	}
-	if r.cachedIndexBlocks.Load() > CachedBlocks {
-		r.evictIndexes(r.files)
-		r.evictEvents()
-	}
 	return r.snapshotOfListing(ctx), nil
-}
-
-func (r *Reader) evictIndexes(files []*indexedFile) {
-	r.cachedIndexBlocks.Store(0)
-	for _, f := range files {
-		f.index.Store(nil) // the summary stays, so later lookups reload only the indexes that they need
-	}
 }
 
 func (r *Reader) evictEvents() {
@@ -225,45 +227,4 @@ func (s countingStore) ReadFile(name string) ([]byte, error) {
 	data, err := s.Store.ReadFile(name)
 	s.bytesRead.Add(int64(len(data)))
 	return data, err
-}
-
-// lruCache is an LRU cache with a limit in bytes, where the usual libraries count entries. It is safe for concurrent use.
-type lruCache[T any] struct {
-	mu      sync.Mutex
-	entries []cacheEntry[T]
-	bytes   int
-}
-
-type cacheEntry[T any] struct {
-	key   Fragment
-	value T
-	bytes int
-}
-
-func (r *lruCache[T]) get(key Fragment) (value T, found bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for i, e := range slices.Backward(r.entries) {
-		if e.key == key {
-			r.entries = append(slices.Delete(r.entries, i, i+1), e)
-			return e.value, true
-		}
-	}
-	return value, false
-}
-
-func (r *lruCache[T]) put(key Fragment, value T, size, most int) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for r.bytes += size; r.bytes > most && len(r.entries) > 0; r.entries = slices.Delete(r.entries, 0, 1) {
-		r.bytes -= r.entries[0].bytes
-	}
-	r.entries = append(r.entries, cacheEntry[T]{key, value, size})
-}
-
-func (r *lruCache[T]) clear() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.entries = nil
-	r.bytes = 0
 }

@@ -67,16 +67,23 @@ type Search struct {
 func Each(s *Snapshot, q Search, visit func(e *wire.Event) (more bool, err error)) error {
 	return s.eachBlock(q, func(f *indexedFile, x *index.Index, n int) (bool, error) {
 		events, err := s.readBlock(f, x, n)
-		for _, e := range inOrder(events, q.backwards) {
-			if e.Position < q.Low || e.Position > q.High {
-				continue
-			}
-			if more, err := visit(e); err != nil || !more {
-				return false, err
-			}
+		if err != nil {
+			return false, err
 		}
-		return true, err
+		return visitBetween(events, q.Low, q.High, q.backwards, visit)
 	})
+}
+
+func visitBetween(events []*wire.Event, low, high domain.Position, backwards bool, visit func(*wire.Event) (more bool, err error)) (more bool, err error) {
+	for _, e := range inOrder(events, backwards) {
+		if e.Position < low || e.Position > high {
+			continue
+		}
+		if more, err := visit(e); err != nil || !more {
+			return false, err
+		}
+	}
+	return true, nil
 }
 
 // eachBlock visits the blocks that may match a search, without reading them.
@@ -140,7 +147,7 @@ func (s *Snapshot) skipDamagedFile(f *indexedFile, failure error) error {
 
 // loadIndex returns the index of a file. That of a skipped file is empty.
 func (s *Snapshot) loadIndex(f *indexedFile) (*index.Index, error) {
-	if x := f.index.Load(); x != nil {
+	if x, found := s.reader.indexes.get(f.SHA256); found {
 		return x, nil
 	}
 	x, err := f.ReadIndex(s.dir)
@@ -159,18 +166,29 @@ func (s *Snapshot) loadIndex(f *indexedFile) (*index.Index, error) {
 	if err != nil {
 		return &index.Index{}, s.skipDamagedFile(f, err)
 	}
-	if s.reader.cachedIndexBlocks.Load() > maxCachedBlocks {
-		s.reader.evictIndexes(s.files)
-	}
 	if known := f.summary.Load(); known == nil || !known.Detailed() || !known.ListsKinds() && x.ListsKinds() {
 		f.summary.Store(x.Summary()) // stored first, so that any reader that sees the index also sees a summary
 	}
-	f.index.Store(x)
-	s.reader.cachedIndexBlocks.Add(int64(len(x.Blocks)))
+	s.reader.indexes.put(f.SHA256, x, memoryOf(x), maxCachedIndexBytes)
 	return x, nil
 }
 
+// memoryOf estimates the bytes of an index.
+func memoryOf(x *index.Index) int {
+	const besidesFilter = 1024
+	size := besidesFilter + len(x.Terms)
+	for i := range x.Blocks {
+		size += besidesFilter + len(x.Blocks[i].Terms)
+	}
+	return size
+}
+
 func (s *Snapshot) readBlock(f *indexedFile, x *index.Index, n int) ([]*wire.Event, error) {
+	return s.siftBlock(f, x, n, nil)
+}
+
+// siftBlock returns the events of a block. It may leave out those whose lines keep rejects, unless that is nil.
+func (s *Snapshot) siftBlock(f *indexedFile, x *index.Index, n int, keep func(line []byte) bool) ([]*wire.Event, error) {
 	if events, found := s.reader.blocks.get(Fragment{f, n}); found || n >= len(x.Blocks) {
 		return events, nil
 	}
@@ -188,9 +206,8 @@ func (s *Snapshot) readBlock(f *indexedFile, x *index.Index, n int) ([]*wire.Eve
 	err := cmp.Or(s.ctx.Err(), c.reader.SkipTo(b.Skip))
 	for c.eventsRead = b.Skip; err == nil && c.eventsRead < b.Skip+b.Events; c.eventsRead++ {
 		var e *wire.Event
-		if e, err = c.reader.Next(); e == nil {
-			err = cmp.Or(err, io.ErrUnexpectedEOF)
-			break
+		if e, err = c.reader.Sift(keep); e == nil {
+			continue
 		}
 		e.Kind = eventdata.CurrentKind(e)
 		events = append(events, e)
@@ -200,7 +217,9 @@ func (s *Snapshot) readBlock(f *indexedFile, x *index.Index, n int) ([]*wire.Eve
 		s.closeCursor()
 		return nil, s.skipDamagedFile(f, fmt.Errorf("read %s: %w", s.dir.Path(f.Name), err))
 	}
-	s.reader.blocks.put(Fragment{f, n}, events, size, maxCachedEventBytes)
+	if int64(len(events)) == b.Events {
+		s.reader.blocks.put(Fragment{f, n}, events, size, maxCachedEventBytes)
+	}
 	return events, nil
 }
 
@@ -230,14 +249,9 @@ func (s *Snapshot) readChunk(f *indexedFile, x *index.Index, n int) (codec.Piece
 	if data, found := s.reader.chunks.get(Fragment{f, n}); found {
 		return data, nil
 	}
-	tail, found := s.reader.chunks.get(Fragment{f, -1})
-	if !found {
-		s.dir.bytesRead.Add(f.Size - x.Tail)
-		var err error
-		if tail, err = f.ReadTail(s.dir, x); err != nil {
-			return nil, err
-		}
-		s.reader.chunks.put(Fragment{f, -1}, tail, int(f.Size-x.Tail), maxCachedChunkBytes)
+	tail, err := s.readTail(f, x)
+	if err != nil {
+		return nil, err
 	}
 	s.dir.bytesRead.Add(x.Chunks[n].Size)
 	data, err := f.ReadChunk(s.dir, x, n, tail)
@@ -246,6 +260,18 @@ func (s *Snapshot) readChunk(f *indexedFile, x *index.Index, n int) (codec.Piece
 	}
 	s.reader.chunks.put(Fragment{f, n}, data, int(x.Chunks[n].Size), maxCachedChunkBytes)
 	return data, nil
+}
+
+func (s *Snapshot) readTail(f *indexedFile, x *index.Index) (codec.Pieces, error) {
+	if tail, found := s.reader.chunks.get(Fragment{f, -1}); found {
+		return tail, nil
+	}
+	s.dir.bytesRead.Add(f.Size - x.Tail)
+	tail, err := f.ReadTail(s.dir, x)
+	if err == nil {
+		s.reader.chunks.put(Fragment{f, -1}, tail, int(f.Size-x.Tail), maxCachedChunkBytes)
+	}
+	return tail, err
 }
 
 // Unapplied returns the messages whose erasure the archive records, although an interrupted run has not rewritten their files.

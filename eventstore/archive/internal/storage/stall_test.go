@@ -50,10 +50,10 @@ func TestOptionalReadsGiveUpOnlyWithoutProgress(t *testing.T) {
 		"no body":                      {bucket: slowBucket{beforeByte: 20 * time.Second}, optional: 1, givesUp: true},
 		"many at once":                 {bucket: silent, optional: 10, givesUp: true},
 		"behind a stalled lookup":      {bucket: silent, required: 1, optional: 1, givesUp: true},
-		"stalled lookups in all slots": {bucket: silent, required: 2, optional: 1, givesUp: true},
+		"stalled lookups in all slots": {bucket: silent, required: 3, optional: 1, givesUp: true},
 		"a slow download":              {bucket: slow, optional: 1},
-		"behind slow downloads":        {bucket: slow, required: 2, optional: 1},
-		"slow work":                    {work: 20 * time.Second, required: 2, optional: 1},
+		"behind slow downloads":        {bucket: slow, required: 3, optional: 1},
+		"slow work":                    {work: 20 * time.Second, required: 3, optional: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			store := storage.BucketOn(t, &c.bucket)
