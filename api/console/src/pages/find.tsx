@@ -1,7 +1,8 @@
+import { useQuery } from '@tanstack/preact-query'
 import { useEffect, useState } from 'preact/hooks'
 import { Link, useSearchParams } from 'wouter-preact'
-import { call, type Refusal, type Schemas } from '../api'
-import { many, moment } from '../format'
+import { call, Refusal, type Schemas } from '../api'
+import { bytes, many, moment } from '../format'
 import { useGet } from '../live'
 import { matches } from '../rights'
 import { useDated } from '../ui/age'
@@ -31,11 +32,11 @@ export default function Find() {
         <Filter name="text" type="search" label="Text" placeholder="4711" />
       </Filters>
       {request ? (
-        <Results key={`${times} ${query}`} of={request} />
+        <Results key={`${times} ${query}`} of={request} typed={unquoted(query.get('text') ?? '')} />
       ) : (
         <p class="empty">
-          Without a time, the search covers all history. It is fastest with the exact routing key. To list a channel's messages,
-          name it under "Exact fields and time", and show all.
+          Without a time, the search covers all history. A whole routing key or dedup ID is found at once. To list a channel's
+          messages, name it under "Exact fields and time", and show all.
         </p>
       )}
     </Page>
@@ -69,9 +70,9 @@ function requestOf(query: URLSearchParams): Request | undefined {
   const { text, routingKey, dedupId, header, payload, ...range } = Object.fromEntries(query)
   const pair = (text = '') => {
     const at = text.indexOf('=')
-    return at > 0 ? { [text.slice(0, at)]: text.slice(at + 1) } : undefined
+    return at > 0 ? { [text.slice(0, at).trim()]: unquoted(text.slice(at + 1).trim()) } : undefined
   }
-  const content = { text, routingKey, dedupId, headers: pair(header), payload: pair(payload) }
+  const content = { text: text && wordsOf(text), routingKey, dedupId, headers: pair(header), payload: pair(payload) }
   const { channels, since, until } = range
   if (range.all === 'true') {
     return { ...content, all: true, channels, since, until }
@@ -79,18 +80,30 @@ function requestOf(query: URLSearchParams): Request | undefined {
   return Object.values(content).some(Boolean) ? { ...content, channels, since, until } : undefined
 }
 
+const unquoted = (text: string) => /^["'“„](.+)["'”“]$/.exec(text)?.[1] ?? text
+
+/** Drops the notation of #4711, "4711" and order.id = 4711, which a message need not have. That only widens the search. */
+function wordsOf(text: string): string {
+  const [, path = '', value = text] = /^([\w.-]+)\s*=\s*(.+)$/.exec(text) ?? []
+  const words = [...path.split('.'), ...unquoted(value).split(/\s+/)]
+  return words
+    .map((word) => unquoted(word).replace(/^#(?=\d+$)/, ''))
+    .join(' ')
+    .trim()
+}
+
 const day = 86_400_000
 
-/** Searches a part of the log, from its end, and then older parts if somebody asks for them. */
-function Results({ of: request }: { of: Request }) {
-  const [part, setPart] = useState(request)
+/** Runs a search. The messages of each further request are added to those before. */
+function useSearch(request: Request | undefined) {
   const [messages, setMessages] = useState<Message[]>([])
   const [found, setFound] = useState<Schemas['Found']>()
-  const [running, setRunning] = useState(true)
+  const [running, setRunning] = useState(!!request)
   const [error, setError] = useState<Refusal>()
-  const [began] = useState(Date.now)
-  useDated(found && began)
   useEffect(() => {
+    if (!request) {
+      return
+    }
     const control = new AbortController()
     const ended = (error?: Refusal) => {
       if (!control.signal.aborted) {
@@ -104,12 +117,55 @@ function Results({ of: request }: { of: Request }) {
     }
     setRunning(true)
     setError(undefined)
-    call('post', '/v1/find', { body: part }, { signal: control.signal, step }).then(() => ended(), ended)
+    call('post', '/v1/find', { body: request }, { signal: control.signal, step }).then(() => ended(), ended)
     return () => control.abort()
-  }, [part])
+  }, [request])
+  return { messages, found, running, error }
+}
 
+/** The request that asks the indexes for the typed text as a whole value, unless the search has other conditions on the content. */
+function exactRequestOf({ text, channels, since, until, ...others }: Request, typed: string): Request | undefined {
+  return text && !Object.values(others).some(Boolean) ? { indexedValue: typed, channels, since, until } : undefined
+}
+
+/** Reads the states of found messages again after each command, also of another tab. Repeating the search could take hours. */
+function useCurrent(messages: Message[], began: number) {
+  const { data, error, isFetching } = useQuery<Record<number, Message>, Refusal>({
+    queryKey: ['found', began],
+    initialData: {},
+    staleTime: Number.POSITIVE_INFINITY,
+    queryFn: async ({ signal }) => {
+      const read = (id: number) =>
+        call('get', '/v1/messages/{id}', { path: { id }, query: { payload: false } }, { signal }).catch((error) => {
+          if (!(error instanceof Refusal && [404, 410].includes(error.status))) {
+            throw error
+          }
+        })
+      const current = await Promise.all(messages.filter((m) => m.state !== 'acked').map((m) => read(m.messageId)))
+      return Object.fromEntries(current.filter((m) => !!m).map((m) => [m.messageId, m]))
+    },
+  })
+  const rows = messages.map((m) => ({ ...(data[m.messageId] ?? m), excerpt: m.excerpt }))
+  return { rows, error, updating: isFetching }
+}
+
+/**
+ * Shows the exact matches, which indexes find at once, above those of a scan. That searches a part of the log, from its end, and
+ * then older parts if somebody asks for them.
+ */
+function Results({ of: request, typed }: { of: Request; typed: string }) {
+  const [part, setPart] = useState(request)
+  const [exactRequest] = useState(exactRequestOf(request, typed))
+  const [began] = useState(Date.now)
+  const exact = useSearch(exactRequest).messages // the scan finds them too, and reports any error
+  const { messages, found, running, error } = useSearch(part)
   const byId = useMatchById(request, messages)
-  const rows = byId ? [byId, ...messages.filter((m) => m !== byId)] : messages
+  const all = new Map([...(byId ? [byId] : []), ...exact, ...messages].map((m) => [m.messageId, m]))
+  const { rows, updating, error: outdated } = useCurrent([...all.values()], began)
+  useDated(found && began, updating)
+
+  const noteOf = ({ messageId }: Message) =>
+    messageId === byId?.messageId ? 'This is its id.' : exact.some((m) => m.messageId === messageId) && 'Exact match.'
   const start = part.until === request.until ? request.since : part.since // the search may have been extended
   const since = found?.since && moment(found.since)
   const none = `No message ${since || request.until ? 'of this time ' : ''}has it.`
@@ -125,6 +181,12 @@ function Results({ of: request }: { of: Request }) {
           {!running && !found.complete && ', and the search has not ended'}
         </p>
       )}
+      {running && found?.scan && (
+        <p class="quiet">
+          This search reads up to {many(found.scan.events, 'event')}
+          {found.scan.archiveBytes && `, with ${bytes(found.scan.archiveBytes)} of the archive`}. A time shortens it.
+        </p>
+      )}
       {messages.length > 0 && (
         <div class="row">
           <Download name="messages" route="/v1/find" input={{ body: { ...request, since: start } }} />
@@ -132,6 +194,7 @@ function Results({ of: request }: { of: Request }) {
       )}
       {!running && <Omitted of={found} />}
       {error && <Refused error={error} />}
+      {outdated && !error && <Refused error={outdated} />}
       <Listing of={running || error ? undefined : found}>
         <Table
           label="Messages"
@@ -156,7 +219,7 @@ function Results({ of: request }: { of: Request }) {
                 <span class="name">{m.routingKey}</span>
               </td>
               <td class="rest">
-                {m === byId && <mark>This is its id.</mark>}{' '}
+                {noteOf(m) && <mark>{noteOf(m)}</mark>}{' '}
                 <code>
                   <Marked text={m.excerpt ?? ''} words={request.text ?? ''} />
                 </code>
