@@ -86,7 +86,7 @@ type File struct {
 	// write the same object.
 	Writer string `json:"writer,omitempty"`
 
-	leanMembers
+	leanMembers `json:"-"`
 }
 
 // Cursor returns the point in the log's hash chain at the end of the file.
