@@ -48,7 +48,7 @@ type Found struct {
 	BeforeID domain.MessageID `json:"beforeId,omitempty" doc:"present if the limit was reached within a batch of copies. To search on, send it along with to = searched - 1"`
 	Complete bool             `json:"complete" doc:"true: the whole range is searched; false: the search has reached its limit, still runs, or could not read the archive"`
 
-	Scan *FindScan `json:"scan,omitempty" doc:"only in the lines of a search by text or payload that still runs: how much it reads, unless it reaches its limit"`
+	Scan *FindScan `json:"scan,omitempty" doc:"only in one early line of a long search by text or payload: how much it has yet to read, unless it reaches its limit"`
 
 	Missing [][2]domain.Position `json:"missing,omitempty" nullable:"false" doc:"first and last positions of the gaps of the log in the range. Their messages are lost, and cannot be found"`
 
@@ -57,6 +57,6 @@ type Found struct {
 
 // FindScan says how much a search reads that no index narrows.
 type FindScan struct {
-	Events       int64 `json:"events" doc:"at most so many events"`
-	ArchiveBytes int64 `json:"archiveBytes,omitempty" doc:"size of the archive's files among them; absent until the search has reached the archive, and for a user who may not read all channels"`
+	Events       int64 `json:"events" doc:"an estimate"`
+	ArchiveBytes int64 `json:"archiveBytes,omitempty" doc:"size of the archive's files among them; absent for a user who may not read all channels"`
 }

@@ -57,6 +57,42 @@ func (v *View) TimeAt(ctx context.Context, p domain.Position) (at time.Time, err
 	return at, err
 }
 
+// ReachesArchive reports whether a period was located in the archive too.
+func (p *Period) ReachesArchive() bool { return p.Low < p.boundary }
+
+// Size says roughly how much a scan of a range reads.
+type Size struct {
+	Events       int64
+	ArchiveBytes int64
+}
+
+// estimateEventsSQL relies on the events of a partition having its first positions. The rest is skipped when it is closed.
+const estimateEventsSQL = `-- queries.estimateEvents
+select coalesce(sum(greatest(0, least($2::bigint + 1, case when p.high <= $2 + 1 then p.low + c.reltuples::bigint end) - greatest($1::bigint, p.low))), 0)::bigint
+from leat.partitions p
+join pg_catalog.pg_class c on c.oid = p.oid
+where p.high > $1
+  and p.low <= $2`
+
+// SizeOf estimates the size of a range. It leaves out an archive that cannot be read.
+func (l *Log) SizeOf(ctx context.Context, r Range) (size Size, err error) {
+	err = l.ReadOnPrimary(ctx, func(v *View) error {
+		size = Size{}
+		if v.isArchived(r.Low) {
+			if a := v.optionalArchive(); a != nil {
+				size.Events, size.ArchiveBytes = a.Files.Size(r.Low, min(r.High, a.End))
+			}
+		}
+		return v.ReadCurrentState(func(db *Database) error {
+			var events int64
+			err := db.Pool.QueryRow(ctx, estimateEventsSQL, max(r.Low, v.boundary), r.High).Scan(&events)
+			size.Events += events
+			return err
+		})
+	})
+	return size, err
+}
+
 // StepAt names a step of a long read after the time that it has reached, which may be zero.
 func StepAt(name string, at time.Time) string {
 	if at.IsZero() {

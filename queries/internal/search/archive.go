@@ -22,9 +22,6 @@ func archivedHits(ctx context.Context, a *history.Archive, f *FindFilter, all hi
 	if err != nil {
 		return nil, 0, err
 	}
-	if f.scansContent() && f.archiveBytes == 0 && !f.HidesChannels {
-		f.archiveBytes = a.Files.StoredBytes(all.Low, all.High)
-	}
 	q := m.query()
 	for left, full := int64(maxFindEvents), false; left > 0 && !full && !all.Empty() && len(hits) < limit; {
 		step, err := a.Files.Step(q, all.Low, all.High, true, min(max(int64(limit), f.archivedEvents), left))

@@ -57,7 +57,7 @@ type FindFilter struct {
 
 	endedSince     time.Time
 	archivedEvents int64 // how many events the steps have read from the archive
-	archiveBytes   int64 // see Scan
+	announced      bool  // see announceScan
 	hidesSteps     bool  // where a step ends may depend on the values in hidden channels, so only its hits are reported
 	window         int   // how many events the next step may scan
 	withoutArchive bool  // a step has left out what only the archive has, so later ones do not wait for it again
@@ -113,15 +113,9 @@ type Found struct {
 	Missing  [][2]domain.Position // the gaps of the log in the range, which cannot be searched
 	Omitted  []spec.Omission      // what lies before the range, unless the filter has excluded it
 
-	Scan *Scan // in the steps of a search by text or payload
+	Scan *history.Size // in one early step of a long search by text or payload: how much it has yet to read
 
 	bytes int // of the payloads and histories so far
-}
-
-// Scan says how much a search reads, unless its limit ends it.
-type Scan struct {
-	Events       int64 // at most
-	ArchiveBytes int64 // the size of the files; 0 until the search has reached the archive
 }
 
 // Find searches from the newest message to the oldest, and calls progress, if not nil, after each part.
@@ -232,6 +226,9 @@ func searchInSteps(ctx context.Context, log *history.Log, f *FindFilter, period 
 		if !f.hidesSteps {
 			found.reportProgress(ctx)
 		}
+		if err := f.announceScan(ctx, log, period, *found, progress); err != nil {
+			return err
+		}
 		var step Found
 		var omitted []spec.Omission
 		f.window = f.windowAfter(found)
@@ -252,7 +249,7 @@ func searchInSteps(ctx context.Context, log *history.Log, f *FindFilter, period 
 			f.withoutArchive = true
 		}
 		if progress != nil && (!f.hidesSteps || len(step.Messages) > 0) {
-			progress(f.withScan(step))
+			progress(step)
 		}
 		step.Messages = append(found.Messages, step.Messages...)
 		*found = step
@@ -262,11 +259,25 @@ func searchInSteps(ctx context.Context, log *history.Log, f *FindFilter, period 
 	return nil
 }
 
-func (f *FindFilter) withScan(step Found) Found {
-	if f.scansContent() {
-		step.Scan = &Scan{Events: int64(step.To + 1 - max(step.From, 1)), ArchiveBytes: f.archiveBytes}
+// announceScan reports how much is left to read, once a search by text or payload has reached the archive or its full speed. One
+// that ends with a recent hit does not pay for that.
+func (f *FindFilter) announceScan(ctx context.Context, log *history.Log, period history.Period, found Found, progress func(Found)) error {
+	long := period.ReachesArchive() || f.window == maxFindEvents
+	if progress == nil || f.announced || !long || !f.scansContent() {
+		return nil
 	}
-	return step
+	size, err := log.SizeOf(ctx, history.Range{Low: max(found.From, 1), High: found.Searched - 1})
+	if err != nil {
+		return err
+	}
+	if f.HidesChannels {
+		size.ArchiveBytes = 0
+	}
+	f.announced = true
+	found.Messages = nil
+	found.Scan = &size
+	progress(found)
+	return nil
 }
 
 func (f *Found) reportProgress(ctx context.Context) {

@@ -113,7 +113,7 @@ function useSearch(request: Request | undefined) {
     }
     const step = (soFar: Schemas['Found']) => {
       setMessages((before) => [...before, ...soFar.messages])
-      setFound((before) => ({ ...soFar, missing: gapsOf(before, soFar) }))
+      setFound((before) => ({ ...soFar, scan: soFar.scan ?? before?.scan, missing: gapsOf(before, soFar) }))
     }
     setRunning(true)
     setError(undefined)
@@ -183,7 +183,7 @@ function Results({ of: request, typed }: { of: Request; typed: string }) {
       )}
       {running && found?.scan && (
         <p class="quiet">
-          This search reads up to {many(found.scan.events, 'event')}
+          This search reads about {many(found.scan.events, 'event')}
           {found.scan.archiveBytes && `, with ${bytes(found.scan.archiveBytes)} of the archive`}. A time shortens it.
         </p>
       )}

@@ -136,15 +136,15 @@ func (c *call) find(request api.FindRequest) error {
 	defer runtime.KeepAlive(make([]byte, exportBallastBytes))
 	show, hide := showTimedProgressBar("searching")
 	var (
-		last   api.Found // the last step in the output
-		failed error     // of the output
-		said   api.FindScan
+		last      api.Found // the last step in the output
+		failed    error     // of the output
+		announced bool
 	)
 	found, count, err := c.findPages(request, func(f api.Found) error {
 		hide()
-		if f.Scan != nil && isNews(*f.Scan, said) {
-			said = *f.Scan
-			c.cmd.PrintErrln("leat:", scanText(said))
+		if scan := f.Scan; scan != nil && !announced && (scan.Events >= longScanEvents || scan.ArchiveBytes >= longScanArchiveBytes) {
+			announced = true
+			c.cmd.PrintErrln("leat:", scanText(*scan))
 		}
 		if failed == nil {
 			failed = out.writeStep(f.Messages)
@@ -183,13 +183,8 @@ const (
 	longScanArchiveBytes = 1 << 20
 )
 
-// isNews reports whether the size of a scan is worth saying, given what was said before.
-func isNews(scan, said api.FindScan) bool {
-	return said.Events == 0 && scan.Events >= longScanEvents || said.ArchiveBytes == 0 && scan.ArchiveBytes >= longScanArchiveBytes
-}
-
 func scanText(scan api.FindScan) string {
-	text := "this search reads up to " + pluralize(scan.Events, "event")
+	text := "this search reads about " + pluralize(scan.Events, "event")
 	switch {
 	case scan.ArchiveBytes >= 1e9:
 		text += fmt.Sprintf(", with %.1f GB of the archive", float64(scan.ArchiveBytes)/1e9)

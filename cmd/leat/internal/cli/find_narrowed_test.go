@@ -13,7 +13,6 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore/domain"
 )
 
@@ -36,7 +35,7 @@ var narrowedSearches = [][]string{
 }
 
 var narrowedLogs = [][]string{
-	{"--key", `a"b/c`}, {"--dedup-id", `d\1`}, {"--channel", "failed"}, {"--actor", "web"}, {"--actor", "*/h\"1"}, {"--actor", "w*"},
+	{"--key", `a"b/c`}, {"--dedup-id", `d\1`}, {"--channel", "failed"}, {"--actor", "tester"}, {"--actor", "*/h\"1"}, {"--actor", "test*"},
 	{"--channel", "shop", "--key", "plain"}, {"--kind", "message.copied"},
 }
 
@@ -49,7 +48,7 @@ func TestNarrowedSearchesMissNothing_Long(t *testing.T) {
 	a.Sendf("PUT /v1/links", `{"source":"shop","target":"orders"}`)
 	for _, message := range disguises {
 		a.Publishf("shop", "%s", message)
-		a.Leat("publish", "shop", "1", "--client", `web/h"1`)
+		a.SQL(`select leat.publish_batch('shop', array['1'], actor => 'h"1')`)
 		a.endFile()
 	}
 	for range 2 * len(disguises) { // these copies lie in later files than their origins
@@ -95,15 +94,17 @@ func TestNarrowedSearchesMissNothing_Long(t *testing.T) {
 	assert.Contains(t, string(a.Sendf("POST /v1/find", `{"indexedValue":"eight"}`)), "JÜRGEN")
 }
 
-func TestALongScanIsAnnouncedOnce(t *testing.T) {
+func TestALongScanIsAnnouncedOnce_Long(t *testing.T) {
 	t.Parallel()
-	p := clitest.Serve(t)
+	p := newAging(t, false)
+	p.Leat("channel", "declare", "orders")
 	p.Leat("publish", "orders", `"needle"`)
 	require.Empty(t, p.Exits(exitOK, "", "find", "--text", "needle").Errs)
 	p.SQL(`select setval('leat.position_seq', 1200000), leat.make_partitions()`)
 	p.Leat("publish", "orders", `"needle"`, "--key", "k")
+	p.SQL(`select leat.publish_batch('orders', array_fill('1'::text, array[1000])) from generate_series(1, 85)`) // more than the first steps read
 	said := p.Exits(exitOK, "", "find", "--text", "needle").Errs
-	require.Regexp(t, `^leat: this search reads up to 12\d{5} events; --since`, said)
+	require.Regexp(t, `^leat: this search reads about 1\d{6} events; --since`, said)
 	require.Equal(t, 1, strings.Count(said, "\n"))
 	require.Empty(t, p.Exits(exitOK, "", "find", "--text", "needle", "--key", "k").Errs)
 }
@@ -133,7 +134,7 @@ func TestSearchesTellNothingOfOtherChannels_Long(t *testing.T) {
 	root := connect("root", "--role", "admin")
 	limited := connect("carol", "--allow", "read:mine")
 	steps := func(c *client.Client, value string) (all []api.Found) {
-		_, err := c.Find(t.Context(), api.FindRequest{Channels: "mine", To: to, Headers: map[string]string{"customer": value}}, func(f api.Found) {
+		_, err := c.Find(t.Context(), api.FindRequest{Channels: "mine", To: to, Limit: 1000, Headers: map[string]string{"customer": value}}, func(f api.Found) {
 			all = append(all, f)
 		})
 		require.NoError(t, err)
@@ -149,9 +150,9 @@ func TestSearchesTellNothingOfOtherChannels_Long(t *testing.T) {
 	require.Equal(t, page("absent"), page("secret"))
 }
 
-// endFile waits until the archive has all events so far.
+// endFile waits until the archive has all events of messages.
 func (a *audited) endFile() {
 	a.T.Helper()
-	archived := `select count(*) from leat.archiver where archived_to >= ` + a.head()
+	archived := `select count(*) from leat.archiver where archived_to >= (select max(position) from leat.events where kind::text like 'message.%')`
 	require.Eventually(a.T, func() bool { return a.SQL(archived) == "1" }, timeout, 20*time.Millisecond)
 }

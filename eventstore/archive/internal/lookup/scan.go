@@ -29,12 +29,13 @@ func (s *Snapshot) Scan(q *Query, low, high domain.Position, backwards bool, vis
 	return nil
 }
 
-// StoredBytes returns the size of the files that have the positions from low to high.
-func (s *Snapshot) StoredBytes(low, high domain.Position) (size int64) {
+// Size returns the events and the stored bytes of the files that have the positions from low to high.
+func (s *Snapshot) Size(low, high domain.Position) (events, bytes int64) {
 	for _, f := range s.filesBetween(low, high) {
-		size += f.Size
+		events += f.Events
+		bytes += f.Size
 	}
-	return size
+	return events, bytes
 }
 
 func (s *Snapshot) filesBetween(low, high domain.Position) []*indexedFile {
