@@ -1057,6 +1057,8 @@ FindRequest = TypedDict(
         "full": "NotRequired[bool]",
         # names of headers, or paths in them such as customer.id, with the texts of their values. The text of the number 1 is the same as that of the string "1"
         "headers": "NotRequired[dict[str, str]]",
+        # a whole value that an index finds: a routingKey or dedupId or, in the archive, the value of any header. Send it before a search by text, to show exact matches at once. It cannot be combined with another condition on the content
+        "indexedValue": "NotRequired[str]",
         # maximum number of messages; default 100
         "limit": "NotRequired[int]",
         # paths in a JSON payload, with the texts of their values: {"order.id":"4711"} finds {"order":{"id":4711}}. An element of an array has the path of the array
@@ -1072,6 +1074,13 @@ FindRequest = TypedDict(
         "until": "NotRequired[str]",
     },
 )
+
+
+class FindScan(TypedDict):
+    archiveBytes: NotRequired[int]
+    """size of the archive's files among them; absent for a user who may not read all channels"""
+    events: int
+    """an estimate"""
 
 
 class Finding(TypedDict):
@@ -1225,6 +1234,8 @@ Found = TypedDict(
         "omitted": "NotRequired[list[Omission]]",
         # only in the lines of a search that still runs: roughly the time that it has gone back to
         "reached": "NotRequired[str]",
+        # only in one early line of a long search by text or payload: how much it has yet to read, unless it reaches its limit
+        "scan": "NotRequired[FindScan]",
         # the log is searched from the position to down to this one
         "searched": "int",
         # beginning of the search, if it is a time
