@@ -31,7 +31,7 @@ type service struct {
 	broker   *process
 }
 
-// readService parses the systemd unit file, substituting dir for its runtime directory, and dir/etc and dir/credentials
+// readService parses the systemd unit file, substituting dir for its runtime and state directories, and dir/etc and dir/credentials
 // for /etc/leat and its credentials. The given settings stand in for its EnvironmentFile.
 func readService(t *testing.T, dir string, settings ...string) *service {
 	t.Helper()
@@ -39,7 +39,7 @@ func readService(t *testing.T, dir string, settings ...string) *service {
 	require.NoError(t, err)
 	unit := map[string][]string{}
 	for _, line := range regexp.MustCompile(`(?m)^(\w+)=(.*)$`).FindAllStringSubmatch(string(text), -1) {
-		unit[line[1]] = append(unit[line[1]], strings.NewReplacer("%d", dir+"/credentials", "/etc/leat", dir+"/etc", "%t/leat", dir).Replace(line[2]))
+		unit[line[1]] = append(unit[line[1]], strings.NewReplacer("%d", dir+"/credentials", "/etc/leat", dir+"/etc", "%t/leat", dir, "%S/leat", dir).Replace(line[2]))
 	}
 	require.Equal(t, []string{"notify"}, unit["Type"])
 	address := filepath.Join(dir, "notify")
