@@ -37,7 +37,7 @@ type DeadLetterGroups struct {
 type ErrorQueue struct {
 	Queue    string `json:"queue"`
 	Messages int64  `json:"messages" doc:"all its ready and delayed messages"`
-	Fix      string `json:"fix,omitempty" doc:"a command of leat that returns the messages that consumers have failed, with the placeholder QUEUE if their queues were deleted; absent if they have only expired or overflowed"`
+	Fix      string `json:"fix,omitempty" doc:"a command of leat that returns the messages that consumers have failed, with the placeholder QUEUE if their queues were deleted; absent if they have only expired or overflowed, or if the user may not see the deleted queue"`
 
 	NotForwarded int64 `json:"notForwarded,omitempty" doc:"those of messages that no queue has forwarded, such as ordinary publishes"`
 }

@@ -218,3 +218,19 @@ func TestCopiesOfKeptDeadLettersMakeNoErrorQueue(t *testing.T) {
 	s.must(204, "DELETE", "/v1/channels/keeps?force=true", "")
 	require.Empty(t, s.overview("").ErrorQueues)
 }
+
+func TestErrorQueueHidesTheNameOfItsDeletedSource(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.apply(forwardingQueues)
+	s.rejected("payments")
+	s.must(204, "DELETE", "/v1/channels/payments?force=true", "")
+	clerk := s.user("clerk", "application", may("errors", "read"))
+	owner := s.user("owner", "application", may("errors", "read"), may("payments", "read"))
+	for _, path := range []string{"/v1/overview", "/v1/dead-letters"} {
+		hidden := string(clerk.must(200, "GET", path, "").body)
+		require.Contains(t, hidden, `"errorQueues"`, path)
+		require.NotContains(t, hidden, "payments", path)
+		require.Contains(t, string(owner.must(200, "GET", path, "").body), "--from payments", path)
+	}
+}

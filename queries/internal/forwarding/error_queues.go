@@ -21,6 +21,8 @@ type ErrorQueue struct {
 	// These are empty unless a consumer has failed some of the messages. An expiry may be the end of a delay after all.
 	FailedIn []string // the queues in which consumers have failed them
 	Fix      string   // a command that returns such messages, and no others; if their queues are deleted, it has the placeholder QUEUE
+
+	Deleted string // the deleted queue that Fix names, if any
 }
 
 // errorQueueSample is how many rows of a queue are read to tell whether it is an error queue.
@@ -246,6 +248,7 @@ func errorQueueOf(forwards []waitingForwards) ErrorQueue {
 		selection = []string{"--all"}
 	case deleted != "":
 		selection = []string{"--from", deleted, "--to", "QUEUE"}
+		queue.Deleted = deleted
 	default:
 		return queue
 	}

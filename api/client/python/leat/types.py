@@ -922,7 +922,7 @@ class ErrorFrame(TypedDict):
 
 class ErrorQueue(TypedDict):
     fix: NotRequired[str]
-    """a command of leat that returns the messages that consumers have failed, with the placeholder QUEUE if their queues were deleted; absent if they have only expired or overflowed"""
+    """a command of leat that returns the messages that consumers have failed, with the placeholder QUEUE if their queues were deleted; absent if they have only expired or overflowed, or if the user may not see the deleted queue"""
     messages: int
     """all its ready and delayed messages"""
     notForwarded: NotRequired[int]
