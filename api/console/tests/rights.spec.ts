@@ -1,5 +1,5 @@
 import { hasRight } from '../src/rights'
-import { expect, test } from './broker'
+import { eventually, expect, test } from './broker'
 
 test('the console and the broker agree on rights, and a reader is offered no command', async ({ page, own: broker }) => {
   const names = ['shop', 'shop.orders', 'shop.orders.eu', 'shops', 'bank.orders']
@@ -75,4 +75,37 @@ test('the console and the broker agree on rights, and a reader is offered no com
   await page.getByLabel('Password or token').fill('wrong')
   await page.keyboard.press('Enter')
   await expect(page.getByRole('alert')).not.toContainText('Your session has ended.')
+})
+
+test('a stopped point, a flow and a recall link to no message that the user may not read', async ({ page, own: broker }) => {
+  await broker.api('POST', '/v1/config/apply', { channels: { orders: {}, invoices: {}, other: {}, prices: { kind: 'stream' } } })
+  const [order] = await broker.publish('orders', { payload: 1 })
+  const { deliveries } = await broker.api('POST', '/v1/queues/orders/poll', {})
+  await broker.api('POST', '/v1/queues/orders/ack', { receipts: [deliveries[0].receipt] })
+  const [invoice] = await broker.publish('invoices', { payload: 1, causedBy: [order] })
+  const [price] = await broker.publish('prices', { payload: 1 })
+  const point = '/v1/streams/prices/points/cache'
+  await broker.api('PUT', point, { from: 'earliest' })
+  await broker.api('PATCH', point, { maxAttempts: 1 })
+  await broker.api('POST', `${point}/fail`, { offset: 0, reason: 'no account' })
+  await expect.poll(async () => (await broker.api('GET', '/v1/flows')).flows, eventually).toHaveLength(1)
+
+  broker.token = (await broker.api('POST', '/v1/users', { name: 'ann', role: 'admin', token: true })).token
+  const rights = ['configure', 'publish', 'consume', 'recover']
+  const permissions = [
+    { rights: ['read'], channels: 'other' },
+    { rights, channels: '*' },
+  ]
+  const { token } = await broker.api('POST', '/v1/users', { name: 'bob', role: 'application', permissions, token: true })
+  await page.request.post(`${broker.url}/v1/session`, { headers: { Authorization: `Bearer ${token}` } })
+  for (const [address, id] of Object.entries({
+    '/channels/prices?tab=points&point=cache': price,
+    '/channels?view=graph': invoice,
+    [`/republish?source=orders&target=orders&ids=${order}`]: order,
+  })) {
+    await page.goto(broker.url + address)
+    await expect(page.locator('main span.id'), address).toHaveText([String(id)])
+    await expect(page.locator('main a[href^="/messages/"]'), address).toHaveCount(0)
+    await expect(page.getByRole('alert'), address).toHaveCount(0)
+  }
 })

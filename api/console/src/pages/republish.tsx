@@ -142,7 +142,7 @@ function Plan({ of: body, times }: { of: Schemas['RepublishRequest']; times: num
             </Command>
           </Note>
           <Warnings of={shown} />
-          {shown.preview && shown.messages > 0 && <Selection of={shown.preview} total={shown.messages} />}
+          {shown.preview && shown.messages > 0 && <Selection of={shown.preview} source={body.source} total={shown.messages} />}
         </>
       )}
     </Response>
@@ -277,8 +277,14 @@ function Confirmation({ of }: { of: Schemas['Republish'] }) {
 
 const hidden = 'channels that you may not read'
 
+interface SelectionProps {
+  of: Schemas['RecallPreview']
+  source: string
+  total: number
+}
+
 /** Where a recall's copies go, the first messages that it selects, and what all of them have caused. */
-function Selection({ of: { destinations, messages, effects, behind }, total }: { of: Schemas['RecallPreview']; total: number }) {
+function Selection({ of: { destinations, messages, effects, behind }, source, total }: SelectionProps) {
   return (
     <>
       <Table label="Destinations" head={['Copies go to', '#Copies', '#Linked copies left out', 'Room']} empty="">
@@ -295,7 +301,7 @@ function Selection({ of: { destinations, messages, effects, behind }, total }: {
         {messages.map((m) => (
           <tr key={m.messageId}>
             <td>
-              <MessageLink id={m.messageId} /> {m.recalled && <small>recalled before</small>}
+              <MessageLink id={m.messageId} channel={source} /> {m.recalled && <small>recalled before</small>}
               {m.newer && <small>newer</small>}
             </td>
             <td>

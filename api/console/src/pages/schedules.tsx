@@ -173,7 +173,8 @@ function RunNow({ of }: { of: Schedule }) {
         const published = await call('post', '/v1/schedules/{schedule}/run', { path: { schedule } })
         const result = (
           <>
-            Message <MessageLink id={published.messageId as number} /> is published to <ChannelLink name={channel} />.
+            Message <MessageLink id={published.messageId as number} channel={channel} /> is published to{' '}
+            <ChannelLink name={channel} />.
           </>
         )
         return withWarning(result, warningOf(published, kind))

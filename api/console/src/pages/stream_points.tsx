@@ -95,17 +95,18 @@ function Retry({ of: retry, point }: { of: Schemas['PointRetry']; point: Point }
 }
 
 /** The message that holds up a point. */
-function Poison({ of: { offset, messageId: id } }: { of: Schemas['PoisonMessage'] }) {
-  const message = useGet('/v1/messages/{id}', { path: { id: id ?? 0 } }, { enabled: id !== undefined })
+function Poison({ of: { offset, messageId: id }, stream }: { of: Schemas['PoisonMessage']; stream: string }) {
+  const readable = useRights()('read', stream)
+  const message = useGet('/v1/messages/{id}', { path: { id: id ?? 0 } }, { enabled: readable && id !== undefined })
   if (id === undefined) {
     return <p>The stream no longer has the message at offset {count(offset)}.</p>
   }
   return (
     <>
       <p>
-        Offset {count(offset)} is message <MessageLink id={id} />.
+        Offset {count(offset)} is message <MessageLink id={id} channel={stream} />.
       </p>
-      <Response of={message}>{(message) => <Content of={message} />}</Response>
+      {readable && <Response of={message}>{(message) => <Content of={message} />}</Response>}
     </>
   )
 }
@@ -159,7 +160,7 @@ function Detail({ point }: { point: Point }) {
           The point is {haltOf(point)}, and its readers get no messages: {point.paused}
         </Note>
       )}
-      {point.stoppedAt && <Poison of={point.stoppedAt} />}
+      {point.stoppedAt && <Poison of={point.stoppedAt} stream={point.stream} />}
       {point.retrying?.map((retry) => (
         <Retry key={retry.partition} of={retry} point={point} />
       ))}
@@ -224,7 +225,7 @@ function Skip({ point }: { point: Point }) {
     >
       {({ field }) => (
         <>
-          {failed && <Poison of={failed} />}
+          {failed && <Poison of={failed} stream={point.stream} />}
           <p>The readers go on without this message, so their read model will lack it. The log keeps the decision.</p>
           <Field name="Reason">
             <input maxLength={1000} {...field('reason')} />

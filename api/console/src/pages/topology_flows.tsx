@@ -49,7 +49,7 @@ export function ObservedFlows({ of: flows }: { of: Observed[] }) {
               <Ago at={f.lastAt} />
             </td>
             <td>
-              <MessageLink id={f.lastMessageId} />
+              <MessageLink id={f.lastMessageId} channel={f.target} />
             </td>
           </tr>
         ))}
