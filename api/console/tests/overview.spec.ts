@@ -276,3 +276,20 @@ test('a schedule that a failing run blocks needs attention', async ({ page, own:
   const troubled = page.getByRole('region', { name: 'Needs attention', exact: true }).locator('tbody tr')
   await expect(troubled).toHaveText([/^jobsA failing run has blocked refresh for 7 min.*Review the schedule/])
 })
+
+test('the tables of the overview and the failing keys say where they end', async ({ page, own: broker }) => {
+  const names = Array.from({ length: 101 }, (_, n) => `n${n}`)
+  await broker.api('POST', '/v1/config/apply', {
+    channels: { all: { kind: 'stream' }, ...Object.fromEntries(names.map((name) => [name, {}])) },
+    links: names.map((target) => ({ source: 'all', target })),
+    points: names.map((point) => ({ stream: 'all', point })),
+  })
+  await broker.publish('all', ...names.slice(0, 11).map((routingKey) => ({ routingKey, payload: 1 })))
+  await page.goto(broker.url)
+  await expect(page.getByText('The overview ends after 100 queues.')).toBeVisible()
+  await expect(page.getByText('The overview ends after 100 points and mirrors.')).toBeVisible()
+
+  await broker.fail('n0', 11, { action: 'deadLetter' })
+  await page.goto(`${broker.url}/channels/n0`)
+  await expect(page.getByRole('region', { name: 'Failing keys' })).toContainText('leat failures lists more.')
+})

@@ -30,14 +30,14 @@ function useOverview(allExpected: boolean) {
       setLimit(2 * needed)
     }
   }, [needed, limit])
-  return overview
+  return { overview, limit }
 }
 
 /** The dashboard, which shows at a glance whether anything is stuck and what to do. */
 export default function Overview() {
   const may = useRights()
   const [allExpected, setAllExpected] = useState(false)
-  const overview = useOverview(allExpected)
+  const { overview, limit } = useOverview(allExpected)
   const { troubled = [], expected = [] } = overview.data ? problemsOf(overview.data) : {}
   const limited = !may('read')
   const failed = useFault(overview) !== undefined
@@ -59,8 +59,8 @@ export default function Overview() {
             <Numbers of={overview} />
             {!limited && <Throughput />}
             <Expected of={overview} problems={expected} all={allExpected} onAll={setAllExpected} />
-            <Backlogs of={overview} listed={[...troubled, ...expected]} />
-            <Lags of={overview} />
+            <Backlogs of={overview} listed={[...troubled, ...expected]} limit={limit} />
+            <Lags of={overview} limit={limit} />
             <Outboxes of={overview} />
           </>
         )}

@@ -1,7 +1,7 @@
 import { useMemo, useRef } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import type { Schemas } from '../api'
-import { brief, span } from '../format'
+import { brief, count, span } from '../format'
 import { Section } from '../ui/page'
 import { Table } from '../ui/table'
 import { ChannelLink, Figure, pointPath } from '../ui/value'
@@ -10,7 +10,7 @@ import { type Problem, pauseOf } from './overview_problems'
 const shown = 10 // rows of each table
 
 /** The queues whose messages have waited longest, except those that the page has listed already. */
-export function Backlogs({ of, listed }: { of: Schemas['Overview']; listed: Problem[] }) {
+export function Backlogs({ of, listed, limit }: { of: Schemas['Overview']; listed: Problem[]; limit: number }) {
   const names = new Set(listed.map(({ channel }) => channel))
   const backlogs = of.backlogs.filter(({ queue }) => !names.has(queue))
   const others = of.backlogs.some(({ queue }) => names.has(queue))
@@ -69,6 +69,9 @@ export function Backlogs({ of, listed }: { of: Schemas['Overview']; listed: Prob
         ))}
       </Table>
       {backlogs.length > 0 && <p class="quiet">* Failed attempts and expired messages of the last 10 minutes.</p>}
+      {of.backlogs.length >= limit && (
+        <p class="quiet">The overview ends after {count(limit)} queues. Any others are under All channels.</p>
+      )}
     </Section>
   )
 }
@@ -105,7 +108,7 @@ function useTrend({ at, lags }: Schemas['Overview']): (of: Schemas['ReaderLag'])
 }
 
 /** The replication points and mirrors that are furthest behind. */
-export function Lags({ of }: { of: Schemas['Overview'] }) {
+export function Lags({ of, limit }: { of: Schemas['Overview']; limit: number }) {
   const trendOf = useTrend(of)
   if (of.lags.length === 0) {
     return null
@@ -149,6 +152,9 @@ export function Lags({ of }: { of: Schemas['Overview'] }) {
           )
         })}
       </Table>
+      {of.lags.length >= limit && (
+        <p class="quiet">The overview ends after {count(limit)} points and mirrors. Each stream lists all of its points.</p>
+      )}
     </Section>
   )
 }
