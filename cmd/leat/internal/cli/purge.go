@@ -76,9 +76,26 @@ func (c *call) confirmPurge(request *api.PurgeRequest) error {
 	if plan.ToID == 0 {
 		later = "are removed too"
 	}
-	return c.confirm(fmt.Sprintf("Messages that wait for a retry count as delayed. Those that arrive before you answer %s.\n"+
+	err = c.confirm(fmt.Sprintf("Messages that wait for a retry count as delayed. Those that arrive before you answer %s.\n"+
 		"Failed dead letters stay, and so do the %d in flight, unless they return to the queue before you answer.\n%s\nRemove %s of %s?",
 		later, plan.InFlight, undoPurgeText, what, terminalSafe(c.args[0])))
+	if err != nil || plan.ToID == 0 {
+		return err
+	}
+	return c.recountPurge(plan)
+}
+
+// recountPurge refuses a purge that has grown within its bound. A transaction that was open during the count can commit
+// earlier IDs, and a recovered dead letter keeps its own.
+func (c *call) recountPurge(plan api.PurgeResult) error {
+	now, err := c.broker.PurgeSelected(c.ctx(), c.args[0], api.PurgeRequest{ToID: plan.ToID, DryRun: true})
+	if err != nil {
+		return err
+	}
+	if now.Purged > plan.Purged+plan.InFlight {
+		return fmt.Errorf("%w, because the purge would now take %s: run the command again", errNotPurged, pluralize(now.Purged, "message"))
+	}
+	return nil
 }
 
 const undoPurgeText = "While the log keeps the removed messages, leat republish can publish them again."
