@@ -165,7 +165,8 @@ with resumed as (
     where p.channel_id = s.channel_id and p.name = $2 and p.paused = $4 and p.failures -> 'try' = to_jsonb(p.generation)
     returning p.channel_id, p.failures
 )
-select leat_core.append('point.altered', r.channel_id, nullif($3, ''), null, jsonb_build_object('point', $2::text, 'paused', '', 'failures', r.failures))
+select leat_core.append('point.altered', r.channel_id, nullif($3, ''), null,
+    jsonb_build_object('point', $2::text, 'paused', '', 'resumed', true, 'failures', r.failures))
 from resumed r`
 
 // resumeAfterTry resumes the point, unless an operator has paused or reset it since the try began. It outlasts the connection,

@@ -64,6 +64,7 @@ func TestTryResumesAStoppedPoint(t *testing.T) {
 	sendFrames(t, conn, fmt.Sprintf(`{"type":"ack","offset":0,"lease":%q}`, m.Lease))
 	requireOffsets(t, conn, 1, 2, 3)
 	require.Empty(t, s.pauseReason())
+	require.Regexp(t, `"resumed": ?true`, string(s.must(200, "GET", "/v1/events?kind=point.altered", "").body))
 	s.requireRestored("update leat.points set failures = '{}'")
 }
 

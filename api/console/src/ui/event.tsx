@@ -32,6 +32,7 @@ interface Data {
   declared_at?: string
   // Of a replication point.
   failures?: { offset?: number }
+  resumed?: boolean
   partitions?: number
   positions?: object
   singleActive?: boolean
@@ -70,6 +71,9 @@ function isPause(event: Event): boolean {
   const data = dataOf(event)
   if (event.kind === 'schedule.declared') {
     return data.declared_at !== undefined
+  }
+  if (event.kind === 'point.altered' && data.resumed) {
+    return true // by a successful try, which also changes its failures
   }
   return (
     ['channel.altered', 'point.altered'].includes(event.kind) &&
