@@ -46,8 +46,8 @@ func doctorCommand(c *cli) *cobra.Command {
 			"  views        queue views that are lost, or differ from the log\n" +
 			"  brokers      a broker that hangs; with --database-url, a notice if none is alive\n" +
 			"  queues       alerts about queues and exchanges; dead letters, open circuits, and poison, forwarded, dropped or unroutable messages are only notices\n" +
-			"  readers      alerts about points, projections, relays, mirrors and schedules; an expired run, and a point that is retrying a message, are notices\n" +
-			"  outboxes     an outbox that has been blocked, behind or silent for a minute, or has set rows aside; earlier failures are notices\n" +
+			"  readers      alerts about points, projections, relays, mirrors and schedules; an expired run, and a point that has been retrying for 2 minutes, are notices\n" +
+			"  outboxes     an outbox that has been blocked, behind or silent for a minute, or has set rows aside\n" +
 			"  schedules    a schedule whose next run was set by a clock that was ahead; a paused schedule is a notice\n" +
 			"  flows        a chain of causes that has grown by 100 messages within five minutes\n" +
 			"  disk         low disk space\n" +
@@ -109,15 +109,12 @@ func failedChecksError(found api.Examination) error {
 	return &exitError{exitFailed, "these checks failed: " + strings.Join(failed, ", ") + "; their lines say what is wrong and how to fix it"}
 }
 
-// isFinding reports whether a check is wrong, or a notice.
-func isFinding(c api.Check) bool { return !c.OK || c.Alert != "" || c.Mend != "" }
-
 func formatCheck(c api.Check) string {
 	text := "ok"
 	switch {
 	case !c.OK:
 		text = "WRONG"
-	case isFinding(c):
+	case c.Alert != "" || c.Mend != "":
 		text = "notice"
 	}
 	if c.Detail != "" {

@@ -21,32 +21,14 @@ func statusCommand(c *cli) *cobra.Command {
 		Long: "Show the state of the broker and its database. psql can connect with the database URL. The URL of an\n" +
 			"embedded PostgreSQL names a socket, which needs no password for the user that runs leat serve.\n\n" +
 			"The line 'view checkpoint' is about the recent copy of the queues at which a rebuild would start. It does not limit\n" +
-			"how far back --as-of can go.\n\n" +
-			"The lines 'queues', 'readers' and 'outboxes' appear if leat doctor has findings about these, such as attempts that fail\n" +
-			"while none succeeds.",
+			"how far back --as-of can go.",
 		RunE: c.withBroker(func(c *call) error {
 			status, err := c.broker.Status(c.ctx())
 			if err != nil {
 				return err
 			}
-			return c.show(status, func(t *table) {
-				statusTable(t, status)
-				c.findingRows(t)
-			})
+			return c.show(status, func(t *table) { statusTable(t, status) })
 		}),
-	}
-}
-
-// findingRows adds the doctor's first finding about each kind of work, so that the status does not look well while work is stuck.
-func (c *call) findingRows(t *table) {
-	found, err := c.broker.Examine(c.ctx())
-	if err != nil {
-		t.row("findings", "not known: "+terminalSafe(err.Error()))
-	}
-	for _, name := range []string{"queues", "readers", "outboxes"} {
-		if i := slices.IndexFunc(found.Checks, func(check api.Check) bool { return check.Name == name && isFinding(check) }); i >= 0 {
-			t.row(name, terminalSafe(found.Checks[i].Detail)+"; leat doctor shows all findings and their fixes")
-		}
 	}
 }
 
