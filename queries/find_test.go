@@ -125,6 +125,22 @@ func TestFindText(t *testing.T) {
 	}, excerpts)
 }
 
+func TestFindTextWithLettersWhoseLowerCaseIsASCII(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.ChannelSpec{})
+	for _, word := range []string{"İsmail", "\u212aelvin"} {
+		want := b.publish("q",
+			commands.Message{Payload: []byte(`{"name":"` + word + `"}`)},
+			commands.Message{Payload: []byte(`1`), RoutingKey: word},
+			commands.Message{Payload: []byte(`2`), Headers: json.RawMessage(`{"name":"` + word + `"}`)},
+		)
+		for _, text := range []string{word, strings.ToLower(word)} {
+			require.ElementsMatch(t, want, ids(b.find(queries.FindFilter{Text: text}).Messages), text)
+		}
+	}
+}
+
 // A search finds copies, too, and says what became of each message.
 func TestFind(t *testing.T) {
 	t.Parallel()

@@ -142,6 +142,9 @@ func nextSearchRange(ctx context.Context, db *history.Database, f *FindFilter, a
 // findSQL finds the published messages and copies in a range of the log that may match a search. A copy is matched by
 // the content of its original. Payloads are only prefiltered: they pass if they contain the search text literally, or
 // use backslash escapes that could hide it. Full-text terms may also match the metadata.
+//
+// The search text is ASCII in lower case. Two other letters have an ASCII letter as their lower case: İ and the Kelvin sign. The
+// statement names them, because what lower does to them depends on the database's locale.
 const findSQL = `-- queries.find
 select m.position,
        m.id,
@@ -174,7 +177,9 @@ where ($6::text is null or coalesce(m.routing_key, '') = $6)
   and ($10 is null or position($10 in m.payload) > 0 or ` + hasEscapesSQL + `)
   and ($11 is null
       or strpos(case when $12 then lower(encode(m.payload, 'escape') collate "C") else encode(m.payload, 'escape') end, $11) > 0
-      or strpos(lower(lower(` + searchableMetadataSQL + ` collate "C") collate "default"), $11) > 0 -- ASCII first, because Turkish turns I into a dotless i
+      or strpos(lower(replace(replace(` + searchableMetadataSQL + `, e'\u0130', 'i'), e'\u212a', 'k') collate "C"), $11) > 0
+      or (strpos($11, 'i') > 0 and position('\xc4b0'::bytea in m.payload) > 0)
+      or (strpos($11, 'k') > 0 and position('\xe284aa'::bytea in m.payload) > 0)
       or ` + hasEscapesSQL + `)
 order by m.position desc,
          m.id desc`
