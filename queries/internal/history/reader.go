@@ -45,7 +45,8 @@ type LogReader struct {
 	scannedTo domain.Position // where that scan has ended
 	scannedAt time.Time       // roughly the time of that position
 
-	// hidesScanEnd means that a page goes on after that scan. Its cursor would tell a reader of one channel where others have a key.
+	// hidesScanEnd means that neither a cursor nor a progress report may name that position. It would tell a reader of one
+	// channel where others have a key.
 	hidesScanEnd bool
 
 	archiveFollows bool // after the remaining positions, the reader has yet to locate those in the archive
@@ -184,6 +185,9 @@ func (r *LogReader) Next(ctx context.Context, visit func(*record.Event)) error {
 }
 
 func (r *LogReader) reportProgress(ctx context.Context) {
+	if r.hidesScanEnd && r.nextIsArchived() {
+		return
+	}
 	left := max(0, int64(r.remaining.High-r.remaining.Low)+1)
 	r.maxRemaining = max(r.maxRemaining, left)
 	progress.Report(ctx, progress.Step{Name: StepAt("reading the log", r.scannedAt), Done: r.maxRemaining - left, Total: r.maxRemaining})

@@ -13,7 +13,10 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/eventstore/archive"
 	"leat/eventstore/domain"
+	"leat/eventstore/progress"
+	"leat/queries"
 )
 
 // disguises are messages whose lines in the archive do not show their values plainly.
@@ -148,6 +151,21 @@ func TestSearchesTellNothingOfOtherChannels_Long(t *testing.T) {
 	require.NotEqual(t, steps(root, "absent"), steps(root, "secret"), "the steps depend on the value")
 	require.Equal(t, steps(limited, "absent"), steps(limited, "secret"))
 	require.Equal(t, page("absent"), page("secret"))
+	require.Equal(t, a.progressOfPage("mine", "absent", to), a.progressOfPage("mine", "secret", to))
+}
+
+// progressOfPage returns the steps that the heartbeats of a request for a key's events may show.
+func (a *audited) progressOfPage(channel, key string, to domain.Position) (steps []progress.Step) {
+	a.T.Helper()
+	reader, err := archive.NewReader(a.T.Context(), filepath.Join(a.dir, "continuous"))
+	require.NoError(a.T, err)
+	q := queries.New(a.pool)
+	q.ContinueInto(reader)
+	ctx := progress.With(a.T.Context(), func(s progress.Step) { steps = append(steps, s) })
+	_, _, err = q.Events(ctx, queries.EventsFilter{Channel: channel, RoutingKey: &key, To: to, WithArchive: true})
+	require.NoError(a.T, err)
+	require.NotEmpty(a.T, steps)
+	return steps
 }
 
 // endFile waits until the archive has all events of messages.
