@@ -69,21 +69,29 @@ type archiveSearchMatcher struct {
 }
 
 func newSearchMatcher(ctx context.Context, a *history.Archive, f *FindFilter) (*archiveSearchMatcher, error) {
-	m := &archiveSearchMatcher{FindFilter: f, log: a, searchTerms: parseSearchTerms(f.Text)}
-	if f.Channels == nil {
-		return m, nil
+	err := f.nameChannels(ctx, a)
+	return &archiveSearchMatcher{FindFilter: f, log: a, searchTerms: parseSearchTerms(f.Text), channels: f.channelNames}, err
+}
+
+// nameChannels sets channelNames, once for all steps. An archive alone reads the index of each file that declares a channel for that.
+func (f *FindFilter) nameChannels(ctx context.Context, a *history.Archive) error {
+	if f.Channels == nil || f.channelNames != nil {
+		return nil
 	}
 	all, err := a.ChannelNames(ctx)
+	if err != nil {
+		return err
+	}
 	wanted := slices.Sorted(slices.Values(f.Channels))
-	m.channels = []string{}
+	names := []string{}
 	for _, c := range all {
 		if _, found := slices.BinarySearch(wanted, c.ID); found {
-			m.channels = append(m.channels, c.Name)
+			names = append(names, c.Name)
 		}
 	}
-	slices.Sort(m.channels)
-	m.channels = slices.Compact(m.channels)
-	return m, err
+	slices.Sort(names)
+	f.channelNames = slices.Compact(names)
+	return nil
 }
 
 func (m *archiveSearchMatcher) searchesChannel(name string) bool {

@@ -56,11 +56,12 @@ type FindFilter struct {
 	HidesChannels bool // the caller must learn nothing about other channels than those of the filter
 
 	endedSince     time.Time
-	archivedEvents int64 // how many events the steps have read from the archive
-	announced      bool  // see announceScan
-	hidesSteps     bool  // where a step ends may depend on the values in hidden channels, so only its hits are reported
-	window         int   // how many events the next step may scan
-	withoutArchive bool  // a step has left out what only the archive has, so later ones do not wait for it again
+	channelNames   []string // those of Channels, sorted; nil until a step needs them
+	archivedEvents int64    // how many events the steps have read from the archive
+	announced      bool     // see announceScan
+	hidesSteps     bool     // where a step ends may depend on the values in hidden channels, so only its hits are reported
+	window         int      // how many events the next step may scan
+	withoutArchive bool     // a step has left out what only the archive has, so later ones do not wait for it again
 }
 
 // selectsArrivals reports whether the search looks for the events that published or copied messages, or else for their ends.
