@@ -25,7 +25,7 @@ func TestEraseArchive(t *testing.T) {
 	for _, format := range []string{"ndjson", "parquet"} {
 		t.Run(format, func(t *testing.T) {
 			t.Parallel()
-			broker, dir, before := archived(t, format, format)
+			broker, dir, printed := archived(t, format, format)
 			equal := func() archive.Manifest {
 				t.Helper()
 				m, err := archivetest.Manifest(dir)
@@ -39,6 +39,10 @@ func TestEraseArchive(t *testing.T) {
 				require.Len(t, entries, 4*len(m.Files)+1, "the old files are gone")
 				return m
 			}
+			before, err := archivetest.Manifest(dir)
+			require.NoError(t, err)
+			require.NotEmpty(t, before.Files[0].Filter)
+			require.Empty(t, printed.Files[0].Filter, "an erasure cannot destroy a key that a command has printed")
 			payload := `"payload":{"order": 4711}`
 			require.Contains(t, broker.Leat("log", "--archive", dir), payload)
 			broker.Leat("erase", "--id", messageOf(broker, "4711"), "--yes")
