@@ -108,7 +108,17 @@ func TestErasureDuringAMerge(t *testing.T) {
 func TestTwoMergesAtOnce(t *testing.T) {
 	t.Parallel()
 	a := newFiltered(t, 10)
-	require.NoError(t, archive.MergeAround(t.Context(), a.Location, func() { a.addIndexes() }))
+	manifest := func() os.FileInfo {
+		info, err := os.Stat(filepath.Join(a.Location, "manifest.json"))
+		require.NoError(t, err)
+		return info
+	}
+	var merged os.FileInfo
+	require.NoError(t, archive.MergeAround(t.Context(), a.Location, func() {
+		a.addIndexes()
+		merged = manifest()
+	}))
+	require.True(t, os.SameFile(merged, manifest()), "the slower merge has nothing to save")
 	require.Len(t, a.indexes(), 1)
 	a.erase(a.order(4, 1))
 	a.requireClean()

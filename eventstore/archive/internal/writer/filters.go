@@ -24,6 +24,15 @@ type Upkeep struct {
 	Locked func(change func(*layout.Manifest) error) error
 }
 
+// save saves the entries that a step has changed. Upkeep puts no writer's name into the manifest, so a save without a change could
+// bring back an earlier version in a bucket, and with it a writer that a sweep has fenced off.
+func (u Upkeep) save(m *layout.Manifest, entries []int) error {
+	if len(entries) == 0 {
+		return nil
+	}
+	return m.SaveEntries(u.Dir, entries...)
+}
+
 // ErrFiltersDropped means that merges are complete, but that some files have lost their filters.
 var ErrFiltersDropped = errors.New("searches are slower until leat archive --index has run")
 
@@ -47,7 +56,7 @@ func (u Upkeep) Merge(ctx context.Context, plan []filter.Merge) error {
 		err := u.Locked(func(m *layout.Manifest) error {
 			applied = applyMerges(m, results)
 			plan = filter.Plan(m.Filtered())
-			return m.SaveEntries(u.Dir, applied.entries...)
+			return u.save(m, applied.entries)
 		})
 		dropped += applied.dropped
 		for i := 0; err == nil && i < len(applied.unused); i++ {
@@ -238,7 +247,7 @@ func (u Upkeep) finishStep(ctx context.Context, run *Indexing) error {
 			}
 		}
 		plan = filter.Plan(m.Filtered())
-		return m.SaveEntries(u.Dir, entries...)
+		return u.save(m, entries)
 	})
 	if err == nil {
 		run.Added += len(entries)
