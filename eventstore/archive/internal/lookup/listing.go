@@ -9,6 +9,7 @@ import (
 
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
+	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/internal/tree"
 )
 
@@ -63,11 +64,22 @@ func (r *Reader) Loaded() *layout.Listing {
 // Current returns a copy of the manifest that the last lookup has used.
 func (r *Reader) Current() *layout.Manifest { return new(r.Loaded().Manifest()) }
 
-// refresh reads the manifest. The caller holds mu.
+// stampedListing is a listing, and the storage.Stamp that manifest.json had just before it was read.
+type stampedListing struct {
+	listing *layout.Listing
+	stamp   string
+}
+
+// refresh reads the manifest, unless it is known to be unchanged. The caller holds mu.
 func (r *Reader) refresh(ctx context.Context) error {
+	stamp := storage.Stamp(r.dir, layout.ManifestName)
+	if stamp != "" && r.lastRead.stamp == stamp && r.lastRead.listing == r.listing {
+		return nil
+	}
 	l, err := r.listing.Refresh(r.dir.With(ctx))
 	if err == nil {
 		r.listing = l
+		r.lastRead = stampedListing{l, stamp}
 	}
 	return err
 }

@@ -85,7 +85,31 @@ func syntheticArchive(t testing.TB, entries, transactions int) storage.Store {
 	text, err := json.MarshalIndent(map[string]any{"format": "leat-archive-2", "parts": parts, "files": newest}, "", "  ")
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(dir.Path(layout.ManifestName), text, 0o600))
+	require.NoError(t, os.Chtimes(dir.Path(layout.ManifestName), time.Time{}, time.Now().Add(-time.Hour))) // as between two runs
 	return dir
+}
+
+func TestAnUnchangedManifestIsNotReadAgain(t *testing.T) {
+	t.Parallel()
+	dir := syntheticArchive(t, 1, 0)
+	r := NewReader(dir, false)
+	seen := func(erased int, modified time.Time) domain.Position {
+		t.Helper()
+		path := dir.Path(layout.ManifestName)
+		require.NoError(t, os.WriteFile(path, fmt.Appendf(nil, `{"erased": %d}`, erased), 0o600))
+		require.NoError(t, os.Chtimes(path, modified, modified))
+		l, err := r.Listing(t.Context())
+		require.NoError(t, err)
+		applied, _ := l.Erasures()
+		return applied
+	}
+	old, recent := time.Now().Add(-time.Hour), time.Now().Add(time.Hour)
+	require.EqualValues(t, 1, seen(1, old))
+	require.EqualValues(t, 1, seen(2, old), "the same time and size")
+	require.EqualValues(t, 30, seen(30, old), "another size")
+	require.EqualValues(t, 40, seen(40, old.Add(-time.Minute)), "a backup was put back")
+	require.EqualValues(t, 50, seen(50, recent))
+	require.EqualValues(t, 60, seen(60, recent), "two saves within one tick of the clock")
 }
 
 // The list that a Reader keeps up to date, and its groups, yield what a look at every entry does.

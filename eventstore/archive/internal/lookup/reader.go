@@ -58,6 +58,7 @@ type Reader struct {
 	listing        *layout.Listing
 	listed         *layout.Listing // what fileList shows
 	listedRuns     []run
+	lastRead       stampedListing
 	manifestPinned bool // lookups reuse the loaded manifest instead of rereading it; see Pin
 	fileList
 }

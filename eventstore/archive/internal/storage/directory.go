@@ -3,9 +3,11 @@ package storage
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"time"
 
 	"leat/eventstore/safefile"
 )
@@ -40,6 +42,28 @@ func (d dirStore) ReadRange(name string, offset, size int64) ([]byte, error) {
 func (d dirStore) Load(name string, _ Version) ([]byte, Version, error) {
 	data, err := d.ReadFile(name)
 	return data, "", err
+}
+
+// settleTime exceeds the resolution of any file system's timestamps. A file that is younger may change again and keep its time.
+const settleTime = 3 * time.Second
+
+// Stamp returns a text that changes whenever a file in a directory does, without reading the file. It returns "" if it cannot
+// tell. It relies on clocks, so a writer must read the file.
+func Stamp(s Store, name string) string {
+	d, ok := s.(dirStore)
+	if !ok {
+		return ""
+	}
+	file, err := os.Open(d.Path(name)) // NFS answers a plain stat from its cache
+	if err != nil {
+		return ""
+	}
+	defer file.Close()
+	info, err := file.Stat()
+	if err != nil || time.Since(info.ModTime()) < settleTime {
+		return ""
+	}
+	return fmt.Sprint(info.ModTime().UnixNano(), info.Size())
 }
 
 func (d dirStore) List() (map[string]int64, error) {
