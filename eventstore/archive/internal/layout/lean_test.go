@@ -121,6 +121,27 @@ func TestNoSaveLosesTransactions(t *testing.T) {
 	require.Equal(t, want, storedEntries(t, dir))
 }
 
+func TestListingsShareWhatTheBrokerHasSaved(t *testing.T) {
+	t.Parallel()
+	dir, err := storage.At(t.Context(), t.TempDir())
+	require.NoError(t, err)
+	l := NewRepairableListing()
+	m := l.Manifest()
+	m.Files = append(m.Files, wholeEntry(0, 1))
+	require.NoError(t, m.SaveEnd(dir))
+	next, err := l.Refresh(dir)
+	require.NoError(t, err)
+	require.Same(t, m.Stored(), next)
+
+	other, err := ReadManifest(dir)
+	require.NoError(t, err)
+	other.Files = append(other.Files, wholeEntry(other.Last(), 1))
+	require.NoError(t, other.SaveEnd(dir))
+	next, err = l.Refresh(dir)
+	require.NoError(t, err)
+	require.Equal(t, other.Last(), next.Last())
+}
+
 func TestTransactionsAt(t *testing.T) {
 	t.Parallel()
 	dir, err := storage.At(t.Context(), t.TempDir())

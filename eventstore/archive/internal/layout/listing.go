@@ -53,6 +53,9 @@ func (l *Listing) Refresh(dir storage.Store) (*Listing, error) {
 		case err != nil:
 			return nil, fmt.Errorf("read the manifest: %w", err)
 		}
+		if saved := l.spare.savedAs(text, version); saved != nil {
+			return saved, nil
+		}
 		next, err := l.parse(dir, text, version)
 		if !errors.Is(err, fs.ErrNotExist) || bytes.Equal(text, before) {
 			return next, err

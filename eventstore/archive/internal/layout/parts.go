@@ -164,6 +164,7 @@ func (m *Manifest) save(dir storage.Store, rewrites func(p Part, first int, entr
 		return err
 	}
 	m.stored = l.followedBy(&stored, newest, text, m.Version)
+	l.spare.noteSaved(m.stored)
 	m.adoptStored()
 	for i := 0; err == nil && i < len(replaced); i++ {
 		err = dir.Remove(replaced[i])

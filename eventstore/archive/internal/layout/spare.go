@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"weak"
 
 	"leat/eventstore/archive/internal/storage"
@@ -27,7 +28,8 @@ const maxSpareMemory = 4 << 20
 type spare struct {
 	mu       sync.Mutex
 	byDigest map[domain.Digest]*spared
-	loaded   sync.Map // a weak pointer to the partContent of each Part.SHA256
+	loaded   sync.Map                // a weak pointer to the partContent of each Part.SHA256
+	saved    atomic.Pointer[Listing] // the version that the broker has saved last
 	inMemory int
 	file     *os.File // closed by the garbage collector
 	size     int64
@@ -38,6 +40,24 @@ type spared struct {
 	digest       domain.Digest
 	packed       []byte // nil: they are in the file
 	offset, size int64
+}
+
+// noteSaved offers a version that was just saved to the broker's other listings.
+func (s *spare) noteSaved(l *Listing) {
+	if s != nil {
+		s.saved.Store(l)
+	}
+}
+
+// savedAs returns the listing of a manifest.json if that is the one which the broker has saved last, or nil.
+func (s *spare) savedAs(text []byte, version storage.Version) *Listing {
+	if s == nil {
+		return nil
+	}
+	if l := s.saved.Load(); l != nil && l.version == version && bytes.Equal(l.text, text) {
+		return l
+	}
+	return nil
 }
 
 // contentOf returns the content of a part that is already in memory, or nil.
