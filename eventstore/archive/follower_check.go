@@ -87,7 +87,7 @@ func (f *Follower) runDueChecks(ctx context.Context, scrub bool) (released bool,
 		err = layout.CheckEnd(f.checker.listing.Last(), c.archivedTo)
 	}
 	if err == nil && (c.checkRequestedTo > 0 || len(c.keptRangesToCheck) > 0) { // a file that another database has rewritten matches its digest too
-		err = f.checker.guard.checkLogCoversArchive(ctx, dir, new(f.checker.listing.Manifest()), false)
+		err = f.checker.guard.checkLogCoversArchive(ctx, dir, f.checker.listing, false)
 	}
 	if err == nil && c.checkRequestedTo > 0 {
 		released, err = f.checkExpiredEventFiles(ctx, dir, &c)

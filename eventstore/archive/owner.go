@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -78,7 +77,7 @@ func (g *ownerGuard) checkOwnership(ctx context.Context, dir storage.Store, m *l
 	default:
 		return next, foreignArchiveError(dir, "it is the archive of another log, or of another copy of this log", "take it over with leat archive --takeover --to "+dir.String())
 	}
-	return next, g.checkLogCoversArchive(ctx, dir, m, g.identity == nil || next.TakenAt == m.Last())
+	return next, g.checkLogCoversArchive(ctx, dir, m.Stored(), g.identity == nil || next.TakenAt == m.Last())
 }
 
 // claimOwnership is checkOwnership for the holder of the archive's lock. It records a new owner in the manifest.
@@ -96,33 +95,37 @@ func (g *ownerGuard) claimOwnership(ctx context.Context, dir storage.Store, m *l
 
 // checkLogCoversArchive returns an error if the archive has events or erasures that the log lacks. confirmed means that an operator has
 // accepted such events, so that an erasure may rewrite their files.
-func (g *ownerGuard) checkLogCoversArchive(ctx context.Context, dir storage.Store, m *layout.Manifest, confirmed bool) error {
-	if len(m.Files) == 0 || g.matchedFingerprint == m.Fingerprint() {
+func (g *ownerGuard) checkLogCoversArchive(ctx context.Context, dir storage.Store, l *layout.Listing, confirmed bool) error {
+	end := l.End()
+	if end.To == 0 || g.matchedFingerprint == l.Fingerprint() {
 		return nil
 	}
-	page, _, err := writer.NextPage(ctx, g.source, m.End())
-	diverged := err == nil && len(page.Faults) > 0 && page.Faults[0].From <= m.Last()
+	page, _, err := writer.NextPage(ctx, g.source, end)
+	diverged := err == nil && len(page.Faults) > 0 && page.Faults[0].From <= end.To
 	g.archiveClosed = err != nil || len(page.Faults) > 0
 	if err != nil && g.allowClosed { // retention may have overtaken the archive
-		if dropped, _ := writer.LastDropped(ctx, g.source); dropped > m.Last() {
+		if dropped, _ := writer.LastDropped(ctx, g.source); dropped > end.To {
 			err = nil
 		}
 	}
-	w := erase.Locked(m, g.source, dir)
-	defer w.Close()
+	inSession := func(check func(context.Context, *erase.Session) error) error {
+		w := erase.Locked(new(l.Manifest()), g.source, dir) // copies all entries, which the usual case does without
+		defer w.Close()
+		return check(ctx, w)
+	}
 	switch {
 	case err != nil:
 	case g.allowClosed && g.archiveClosed:
-		err = checkSameLog(ctx, w)
-	case !g.allowClosed && !diverged && slices.ContainsFunc(m.Files, func(f layout.File) bool { return f.Receipt != "" }):
-		err = checkNoUndoneErasures(ctx, w)
+		err = inSession(checkSameLog)
+	case !g.allowClosed && !diverged && l.HasReceipts():
+		err = inSession(checkNoUndoneErasures)
 	}
 	if err == nil && diverged && (!g.allowClosed || !confirmed) {
 		err = foreignArchiveError(dir, "the log does not continue this archive, which has events of another log, of a clone, or from before a restore",
 			"run leat archive --takeover --to "+dir.String()+" if you only want to erase in it")
 	}
 	if err == nil {
-		g.matchedFingerprint = m.Fingerprint()
+		g.matchedFingerprint = l.Fingerprint()
 	}
 	return err
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -72,6 +73,9 @@ func TestNoSaveLosesTransactions(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, read.Files, m.Files)
 		require.Equal(t, read.Fingerprint(), m.Fingerprint())
+		require.Equal(t, m.Fingerprint(), m.Stored().Fingerprint())
+		require.Equal(t, m.End(), m.Stored().End())
+		require.Equal(t, slices.ContainsFunc(want, func(f File) bool { return f.Receipt != "" }), m.Stored().HasReceipts())
 		for i := range m.Files {
 			require.Empty(t, m.Files[i].Transactions+m.Files[i].Index)
 			require.Equal(t, want[i].ReadSummary(), m.Files[i].ReadSummary())

@@ -184,11 +184,24 @@ func (l *Listing) Len() (all, inParts int) {
 }
 
 // Last returns the last position of the archive, or 0.
-func (l *Listing) Last() (last domain.Position) {
+func (l *Listing) Last() domain.Position { return l.End().To }
+
+// End returns the point in the log's hash chain where the archive ends, or the zero point.
+func (l *Listing) End() (end domain.ChainPoint) {
 	for files := range l.Runs() {
-		last = files[len(files)-1].To
+		end = files[len(files)-1].Cursor()
 	}
-	return last
+	return end
+}
+
+// HasReceipts reports whether a file has a Receipt.
+func (l *Listing) HasReceipts() bool {
+	for f := range l.Files() {
+		if f.Receipt != "" {
+			return true
+		}
+	}
+	return false
 }
 
 // Erasures returns the manifest's members Erased and Erasing.

@@ -93,6 +93,15 @@ func (m *Manifest) Fingerprint() (sum domain.Digest) {
 	return sum
 }
 
+// Fingerprint is that of the listing's Manifest.
+func (l *Listing) Fingerprint() domain.Digest {
+	sum := fingerprintOf(l.newest)
+	for _, p := range l.parts {
+		subtle.XORBytes(sum[:], sum[:], p.content.fingerprint[:])
+	}
+	return sum
+}
+
 // IsPart reports whether a name is that of a part of the manifest.
 func IsPart(name string) bool {
 	random, ours := strings.CutPrefix(name, partPrefix)
