@@ -35,7 +35,7 @@ func leanOf(entries, whole []File) []File {
 		*f = entries[i]
 		if f.Index != "" {
 			f.claimsIndex = true
-			f.summary = f.ReadSummary()
+			f.summary = f.Summary() // newly decoded, so not shared yet
 			f.summary.Compact(previous)
 		}
 		f.transactionsTo = transactionsEnd(&whole[i])
