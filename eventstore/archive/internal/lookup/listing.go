@@ -19,6 +19,7 @@ const groupFiles = 256
 // indexedFile is what a Reader knows of a file.
 type indexedFile struct {
 	*layout.File
+	inPart  bool                       // File points into the entries of a part, and so keeps all of them in memory
 	summary atomic.Pointer[index.Keys] // nil: no summary, so the index must be read
 }
 
@@ -129,16 +130,17 @@ type run struct {
 	first *layout.File
 }
 
-// take puts an entry into the list. An unchanged file stays as it is, and one with the same events and summary keeps its index.
+// take puts an entry into the list. An unchanged file stays as it is, for the caches' sake, unless it would keep a replaced part
+// in memory. One with the same events and summary keeps its index.
 func (r *Reader) take(i int, entry *layout.File, inPart bool) {
 	old := r.files[i]
-	if old != nil && reflect.DeepEqual(old.File, entry) {
+	if old != nil && (old.File == entry || !old.inPart && reflect.DeepEqual(old.File, entry)) {
 		return
 	}
 	if !inPart { // or each entry would keep its own version of manifest.json in memory
 		entry = new(*entry)
 	}
-	f := &indexedFile{File: entry}
+	f := &indexedFile{File: entry, inPart: inPart}
 	r.files[i] = f
 	if old != nil && old.SHA256 == entry.SHA256 && reflect.DeepEqual(old.Summary(), entry.Summary()) {
 		f.summary.Store(old.summary.Load())

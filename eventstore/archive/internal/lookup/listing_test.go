@@ -140,6 +140,27 @@ func TestFilesForASearch(t *testing.T) {
 	}
 }
 
+func TestAReplacedPartDoesNotStayInMemory(t *testing.T) {
+	t.Parallel()
+	dir := syntheticArchive(t, 20, 1000)
+	r := NewReader(dir, false)
+	before, err := r.snapshot(t.Context(), false)
+	require.NoError(t, err)
+	m, err := layout.ReadManifest(dir)
+	require.NoError(t, err)
+	require.Len(t, m.Parts, 1)
+	m.Files[0].Receipt = "changed"
+	require.NoError(t, m.Save(dir))
+	after, err := r.snapshot(t.Context(), false)
+	require.NoError(t, err)
+	for _, entries := range after.listing.Parts() {
+		for i := range entries {
+			require.Same(t, &entries[i], after.files[i].File)
+		}
+	}
+	require.Same(t, before.files[19], after.files[19], "the caches still know the other files")
+}
+
 func requireFilesFor(t *testing.T, s *Snapshot, m *layout.Manifest, random *rand.Rand) {
 	t.Helper()
 	position := func() domain.Position { return domain.Position(random.Int64N(int64(s.Last) * 11 / 10)) }
