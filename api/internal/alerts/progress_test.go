@@ -101,7 +101,7 @@ func TestUnsuccessfulQueues(t *testing.T) {
 		"dead letters":                {queries.Backlog{}, loop, []queries.Death{{Copies: 1}, {Copies: 1}}, 0},
 	} {
 		s := State{Queues: []queries.Backlog{c.queue}, Progress: map[string]Progress{"": c.history.progress(&c.queue, sample{deaths: c.deaths})}}
-		assert.Len(t, s.Unsuccessful(), c.want, name)
+		assert.Len(t, s.Unsuccessful(""), c.want, name)
 	}
 }
 
