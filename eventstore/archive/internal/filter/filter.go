@@ -49,7 +49,7 @@ func New(terms []Term) *Filter {
 	slices.Sort(terms)
 	terms = slices.Compact(terms)
 	size := len(terms) * bitsPerTerm / 8
-	c := column{index: index{id: newID(), rows: 1}}
+	c := column{id: newID(), rows: 1}
 	for size > c.rows*maxCellBytes {
 		c.rows *= 4
 	}

@@ -37,7 +37,7 @@ func tenYears() *synthetic {
 	s := &synthetic{indexes: map[string]index{}, noise: make([]byte, maxRowBytes)}
 	rand.Read(s.noise)
 	for n := range sizes * filesOfEach {
-		c := column{index: index{id: newID(), rows: 1 << (n % sizes * 2)}, width: 65 + n*37%192}
+		c := column{id: newID(), rows: 1 << (n % sizes * 2), width: 65 + n*37%192}
 		c.rowBytes = c.width
 		rand.Read(c.key[:])
 		f := File{Name: fmt.Sprint("events-", n)}

@@ -22,7 +22,7 @@ func meets(e *wire.Event, q Query) bool {
 }
 
 func withHeaders(headers string) *wire.Event {
-	return &wire.Event{Content: wire.Content{Headers: json.RawMessage(headers)}}
+	return &wire.Event{Headers: json.RawMessage(headers)}
 }
 
 // Each group has the forms of one value.

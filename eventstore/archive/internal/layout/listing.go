@@ -65,7 +65,7 @@ func (l *Listing) Refresh(dir storage.Store) (*Listing, error) {
 }
 
 func (l *Listing) parse(dir storage.Store, text []byte, version storage.Version) (*Listing, error) {
-	stored := storedManifest{Manifest: Manifest{Format: manifestFormat}, Parts: make([]Part, 0, len(l.parts)+1)}
+	stored := storedManifest{Format: manifestFormat, Parts: make([]Part, 0, len(l.parts)+1)}
 	plain, err := literal.Text(text)
 	if err == nil {
 		err = json.Unmarshal(plain, &stored)
@@ -221,9 +221,10 @@ func (l *Listing) manifestAfter(files []File, parts int) Manifest {
 	for _, p := range l.parts[parts:] {
 		files = append(files, p.content.files...)
 	}
+	files = append(files, l.newest...)
 	m := l.head
 	m.Format = manifestFormat
-	m.Files = append(files, l.newest...)
+	m.Files = files
 	m.Erasing = slices.Clone(m.Erasing)
 	m.Parts = l.parts
 	m.Version = l.version

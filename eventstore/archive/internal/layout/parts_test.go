@@ -92,7 +92,7 @@ func TestManifestInParts(t *testing.T) {
 
 func TestManifestIsEncodedAsByTheLibrary(t *testing.T) {
 	t.Parallel()
-	stored := storedManifest{Manifest: Manifest{Format: multipartFormat, Files: []File{wholeEntry(0, 2)}}, Writer: randomName()}
+	stored := storedManifest{Format: multipartFormat, Files: []File{wholeEntry(0, 2)}, Writer: randomName()}
 	for n := range byte(4) {
 		want, err := json.MarshalIndent(stored, "", "  ")
 		require.NoError(t, err)
