@@ -93,7 +93,7 @@ select ` + channelColumnsSQL + `,
        coalesce(o.circuits, 0),
        greatest($3 - e.at, interval '0'),
        greatest($3 - v.at, interval '0'),
-       null, null, 0, 0, 0, 0, false
+       null, null, 0, 0, 0, 0, false, 0
 from living c
 left join leat.channels d on d.id = c.dead_letter_to
 left join counts n on n.channel_id = c.id
