@@ -133,7 +133,8 @@ func TestErrorQueueWithOrdinaryMessages(t *testing.T) {
 
 	said := preview[api.ReturnResult](s, path, `"all":true`)
 	done := read[api.ReturnResult](s.must(200, "POST", path, `{"all":true}`))
-	said.Position = done.Position
+	require.NotZero(t, said.ToID, "only a dry run has a bound")
+	said.Position, said.ToID = done.Position, 0
 	require.Equal(t, done, said)
 	require.Equal(t, []int64{2, 1}, []int64{done.Returned, done.Remaining})
 }
