@@ -42,7 +42,7 @@ func TestCompletion(t *testing.T) {
 		"channel alter q --limit-overflow": "reject\ndeadLetterOldest\ndropOldest\n" + noFiles,
 		"nack q 1 --action":                "retry\ndeadLetter\ndiscard\n" + noFiles,
 		"status -o":                        "table\njson\ncsv\ncsv-semicolon\n" + noFiles,
-		"purge q --field":                  "held\ninFlight\npurged\nwarning\n" + noFiles,
+		"purge q --field":                  "event\nheld\ninFlight\npurged\ntoId\nwarning\n" + noFiles,
 		"nack q 1 --reason":                noFiles,
 		"log --to":                         noFiles,
 		"publish q --key":                  noFiles,
