@@ -33,7 +33,7 @@ var unnoticed = map[string]*regexp.Regexp{
 	"The spelling of a value": regexp.MustCompile(`^(proof: drop \.events(\[0\]\.index|\[\d+\]\.event\.(messageIds|priority))` +
 		`|archive: drop message\.published\.(contentType|priority|headers|payloadBase64)` +
 		`|tree: drop \.segments\[0\]\.first|manifest: drop \.(format|files\[0\]\.previous))$`),
-	"Bookkeeping that is not about events": regexp.MustCompile(`^(manifest: \w+ \.(erased|id|owner(\.\w+)?|files\[\d+\]\.(bytes|format|seal|erased|transactions|tree|index|added)|added)` +
+	"Bookkeeping that is not about events": regexp.MustCompile(`^(manifest: \w+ \.(erased|id|owner(\.\w+)?|files\[\d+\]\.(bytes|format|seal|erased|transactions|tree|index|filter|added)|added)` +
 		`|tree: \w+ \.(added|seals.*|segments\[\d+\]\.(added|from|to|channels.*|checkpoint|rewrites\[\d+\]\.added))` +
 		`|tree: (change .*\.salts|(repeat|swap) .*\.rewrites\[\d+\])` + // a changed hash salt goes unnoticed if its field is absent
 		`|log: \w+ tree_segments\.(checkpoint|channels)|log: change tree_segments\.resealed)$`),
