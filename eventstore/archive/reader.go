@@ -62,9 +62,9 @@ func SkipDamaged(ctx context.Context) (_ context.Context, skipped func() error) 
 }
 
 // PlanErasure returns the plan for a dry run. It also lists the messages caused by the selected ones, even if the
-// selection does not erase them.
+// selection does not erase them. It takes turns with the searches.
 func (r *Reader) PlanErasure(ctx context.Context, selection Selection) (*ErasurePlan, error) {
-	return erase.Plan(AsScan(ctx), r.reader, selection, true)
+	return erase.Plan(lookup.AsLongScan(ctx), r.reader, selection, true)
 }
 
 // Comparison says how the log of a broker relates to an archive.

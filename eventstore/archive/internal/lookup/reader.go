@@ -109,31 +109,20 @@ func (r *Reader) ReadOptional(ctx context.Context, use func(*Snapshot) error) er
 	return err
 }
 
-type scanContextKey struct{}
-
-// AsScan returns the context for reads that may take long, or follow each other for long. They leave a slot to the others, and wait
-// for their turn without a time limit.
-func AsScan(ctx context.Context) context.Context {
-	return context.WithValue(ctx, scanContextKey{}, true)
-}
-
 // read stops waiting for other lookups when stalled is closed.
 func (r *Reader) read(ctx context.Context, stalled <-chan struct{}, use func(*Snapshot) error) error {
-	if ctx.Value(scanContextKey{}) != nil {
-		if err := r.scanSlots.acquire(ctx, stalled); err != nil {
-			return err
-		}
-		defer r.scanSlots.release()
-	}
-	if err := r.acquireReadSlot(ctx, stalled); err != nil {
+	t := &turn{reader: r, stalled: stalled}
+	t.scan, _ = ctx.Value(scanContextKey{}).(scanKind)
+	defer t.release()
+	if err := t.take(ctx); err != nil {
 		return err
 	}
-	defer r.readSlots.release()
 	for tries := 3; ; tries-- {
 		s, err := r.snapshotInTurn(ctx, stalled, tries < 3)
 		if err != nil {
 			return err
 		}
+		s.turn = t
 		err = use(s)
 		s.closeCursor()
 		if err == nil || s.lastReadErr == nil {
@@ -143,18 +132,6 @@ func (r *Reader) read(ctx context.Context, stalled <-chan struct{}, use func(*Sn
 			return unreadableArchiveError(ctx, s.lastReadErr)
 		}
 	}
-}
-
-func (r *Reader) acquireReadSlot(ctx context.Context, stalled <-chan struct{}) error {
-	waiting, cancel := context.WithTimeout(ctx, readerTimeout)
-	defer cancel()
-	err := r.readSlots.acquire(waiting, stalled)
-	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		busy := domain.NewError(domain.Overloaded, "Too many requests are reading the archive; try again soon.")
-		busy.RetryAfter = time.Second
-		return busy
-	}
-	return err
 }
 
 // snapshotInTurn takes a snapshot once no other lookup is reading the manifest.

@@ -31,6 +31,7 @@ type Snapshot struct {
 	dir                 countingStore
 	listing             *layout.Listing
 	reader              *Reader
+	turn                *turn              // nil if the caller is the Reader's only user
 	lastReadErr         error              // the most recent read error
 	skippedDamagedFiles *layout.DamageList // nil: a damaged file is an error; see SkipDamaged
 
@@ -93,6 +94,9 @@ func (s *Snapshot) eachBlock(q Search, visit func(f *indexedFile, x *index.Index
 		return err
 	}
 	for f := range files {
+		if err := s.pace(1, 0); err != nil {
+			return err
+		}
 		x, err := s.loadIndex(f)
 		if err != nil {
 			return err
@@ -193,6 +197,9 @@ func (s *Snapshot) siftBlock(f *indexedFile, x *index.Index, n int, keep func(li
 		return events, nil
 	}
 	b := &x.Blocks[n]
+	if err := s.pace(0, b.Events); err != nil {
+		return nil, err
+	}
 	c := &s.cursor
 	if c.Fragment != (Fragment{f, b.Chunk}) || c.eventsRead > b.Skip {
 		if err := s.openCursor(f, x, b.Chunk); err != nil {

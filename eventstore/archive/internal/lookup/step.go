@@ -69,6 +69,9 @@ func (step *Step) plan(sel *Selector, backwards bool, events int64) error {
 		if loaded.err != nil {
 			return step.snapshot.recordFailure(loaded.err)
 		}
+		if err := step.snapshot.pace(1, 0); err != nil {
+			return err
+		}
 		step.Unfiltered = step.Unfiltered || f.Filter == ""
 		chunks, err := step.chunksOf(sel, f, loaded.index)
 		if err != nil {

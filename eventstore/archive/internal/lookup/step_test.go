@@ -6,6 +6,7 @@ import (
 	"io"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore/archive/internal/codec"
+	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/domain"
@@ -183,6 +185,43 @@ func TestScansLeaveASlotAndWait(t *testing.T) {
 		require.Zero(t, time.Since(began))
 		scans.Wait()
 	})
+}
+
+func TestLongScansTakeTurns(t *testing.T) {
+	t.Parallel()
+	dir, _ := orders(t)
+	for name, scan := range map[string]func(*Snapshot, func(*wire.Event) (bool, error)) error{
+		"a search": func(s *Snapshot, visit func(*wire.Event) (bool, error)) error {
+			return Each(s, Search{High: s.Last, May: index.MayArrive(nil)}, visit)
+		},
+		"a query": func(s *Snapshot, visit func(*wire.Event) (bool, error)) error {
+			return s.Scan(&Query{}, 1, s.Last, false, visit)
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			r := NewReader(dir, false)
+			var scans sync.WaitGroup
+			var visits atomic.Int64
+			for range maxConcurrentScans {
+				scans.Go(func() {
+					assert.NoError(t, r.Read(AsLongScan(t.Context()), func(s *Snapshot) error {
+						return scan(s, func(*wire.Event) (bool, error) {
+							visits.Add(1)
+							<-time.After(time.Second)
+							return true, nil
+						})
+					}))
+				})
+			}
+			synctest.Wait()
+			began := time.Now()
+			require.NoError(t, r.Read(AsScan(t.Context()), func(*Snapshot) error { return nil }))
+			assert.LessOrEqual(t, time.Since(began), maxStepFiles*time.Second, "%s: a step, not all files", name)
+			scans.Wait()
+			assert.EqualValues(t, maxConcurrentScans*orderFiles, visits.Load(), name)
+			assert.Zero(t, len(r.scanSlots)+len(r.readSlots), name)
+		})
+	}
 }
 
 func TestSieve(t *testing.T) {
