@@ -2,17 +2,24 @@ package server
 
 import (
 	"context"
+	"fmt"
+	"maps"
 	"net/http"
+	"net/http/httptest"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	httpapi "leat/api/http"
 	"leat/commands"
 	"leat/eventstore/archive"
 	"leat/eventstore/domain"
+	"leat/eventstore/wire"
 	"leat/migrations/dbtest"
 	"leat/queries"
 )
@@ -117,6 +124,75 @@ func (s *tiers) requireOnlyWithheld(erased domain.MessageID, erasedKey string, o
 	events, _, err = s.queries.Events(patience, queries.EventsFilter{RoutingKey: &erasedKey, WithArchive: true})
 	require.Error(s, err)
 	require.Empty(s, events)
+}
+
+// It is not parallel, because it points the settings of the process at its own bucket.
+func TestASearchByActorDownloadsEachFileOnce_Long(t *testing.T) {
+	var (
+		mu        sync.Mutex
+		downloads = map[string]int{}
+	)
+	serveBucketsThrough(t, func(bucket http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, ".zst") {
+				mu.Lock()
+				downloads[r.URL.Path]++
+				mu.Unlock()
+			}
+			bucket.ServeHTTP(w, r)
+		})
+	})
+	s := &tiers{T: t}
+	s.start(dbtest.NewYoung(t), "s3://bucket/")
+	s.exec(`select leat_core.declare_channel('q', 'queue', 'fifo', '{}', 'test')`)
+	const files = 3
+	for range files {
+		s.exec(`select leat.publish_batch('q', array['1'], actor => 'importer')`)
+		require.NoError(t, s.archive())
+	}
+	for _, actor := range []string{"*/importer", "*/imp*"} { // the filters can test only the first
+		mu.Lock()
+		clear(downloads)
+		mu.Unlock()
+		found := 0
+		require.NoError(t, archive.Search(t.Context(), s.dir, archive.Filter{Actor: actor}, func(e *wire.Event, _ []byte) (bool, error) {
+			if strings.HasSuffix(e.Actor, "/importer") {
+				found++
+			}
+			return true, nil
+		}))
+		require.Equal(t, files, found, actor)
+		require.Equal(t, slices.Repeat([]int{1}, files), slices.Collect(maps.Values(downloads)), actor)
+	}
+}
+
+func TestAnErasureOverHTTPHandsItsSearchToTheArchiver_Long(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	ada := s.id(`select leat.publish('q', '"Ada wrote"', 'Ada')`)
+	s.add("Bob")
+	s.endPartition()
+	require.NoError(t, s.archive())
+	require.Positive(t, s.drop())
+	handler := httpapi.New(httpapi.Config{Commands: s.commands, Queries: s.queries, Logger: s.logger})
+	erase := func(body string) (searchedTo domain.Position, selected []domain.MessageID) {
+		request, response := httptest.NewRequest(http.MethodPost, "http://localhost/v1/erase", strings.NewReader(body)), httptest.NewRecorder()
+		request.Header.Set("Content-Type", "application/json")
+		handler.ServeHTTP(response, request)
+		require.Equal(t, http.StatusOK, response.Code, response.Body)
+		row := s.pool.QueryRow(t.Context(), `select searched_to, array(select distinct unnest(selected)) from leat.archive_erasures order by id desc limit 1`)
+		require.NoError(t, row.Scan(&searchedTo, &selected))
+		return searchedTo, selected
+	}
+	searchedTo, selected := erase(`{"routingKey": "Ada"}`)
+	require.Equal(t, s.state().To, searchedTo)
+	require.Equal(t, []domain.MessageID{ada}, selected)
+
+	// A client's matches may be those of another archive, so they spare the archiver nothing.
+	searchedTo, _ = erase(fmt.Sprintf(`{"routingKey": "Bob", "archived": [{"messageId": %d}]}`, ada))
+	require.Zero(t, searchedTo)
+	require.NoError(t, s.archive())
+	require.NotRegexp(t, "Ada|Bob", s.archived())
 }
 
 func TestArchiverGoesOnFromTheCommandsSearch_Long(t *testing.T) {
