@@ -54,7 +54,7 @@ func (f *Filters) CheckReplaced() (replaced int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	sizes, err := dir.List()
+	sizes, err := storage.List(dir)
 	if err != nil {
 		return 0, err
 	}

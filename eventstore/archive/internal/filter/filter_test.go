@@ -222,7 +222,7 @@ func TestHalfDeadIndexIsBuiltAgain(t *testing.T) {
 		s.write(i, 200)
 		s.merge()
 	}
-	sizes, err := s.dir.List()
+	sizes, err := storage.List(s.dir)
 	require.NoError(t, err)
 	require.InDelta(t, sizes[first]/2, sizes[s.files[9].IndexName()], 20)
 	s.requireIntact()

@@ -181,16 +181,3 @@ func classifyReadError(ctx context.Context, failure error) (damage, err error) {
 	}
 	return failure, nil
 }
-
-// Incomplete returns the files that a storage listing shows as missing, of the wrong size, or without their .tree file.
-func (m *Manifest) Incomplete(sizes map[string]int64) (names []string) {
-	for i := range m.Files {
-		f := &m.Files[i]
-		_, tree := sizes[f.treeFileName()]
-		f.Tree = f.Tree || tree // restore the flag, which older releases drop when they save the manifest
-		if size, found := sizes[f.Name]; !found || size != f.Size || f.Tree && !tree {
-			names = append(names, f.Name)
-		}
-	}
-	return names
-}

@@ -7,7 +7,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -113,11 +112,11 @@ func (m *Manifest) CompleteFrom() domain.Position {
 func Open(dir storage.Store) (Manifest, error) {
 	m, err := ReadManifest(dir)
 	for err == nil && len(m.Files) > 0 {
-		var sizes map[string]int64
-		if sizes, err = dir.List(); err != nil {
+		var found *Inventory
+		if found, err = m.TakeInventory(dir); err != nil {
 			break
 		}
-		missing := m.checkSizes(dir, sizes)
+		missing := found.checkSizes(dir)
 		if missing == nil {
 			break
 		}
@@ -127,23 +126,6 @@ func Open(dir storage.Store) (Manifest, error) {
 		}
 	}
 	return m, err
-}
-
-// checkSizes compares the manifest with a listing.
-func (m *Manifest) checkSizes(dir storage.Store, sizes map[string]int64) error {
-	var damage DamageList
-	for i := range m.Files {
-		f := &m.Files[i]
-		if _, found := sizes[f.treeFileName()]; found {
-			f.Tree = true // restore the flag, which older releases drop when they save the manifest
-		}
-		if size, found := sizes[f.Name]; !found {
-			damage.Add(f.Blame(fmt.Errorf("a file of the manifest is not there: %s", dir.Path(f.Name))))
-		} else if size != f.Size {
-			damage.Add(f.Blame(fmt.Errorf("%s has %d bytes, and the manifest says %d: it was cut, or changed", dir.Path(f.Name), size, f.Size)))
-		}
-	}
-	return damage.Err()
 }
 
 // validate checks consecutive entries, and fills in their defaults.
@@ -225,40 +207,6 @@ func (m *Manifest) Fence(dir storage.Store, fresh bool) error {
 		return fmt.Errorf("write the manifest: %w", err)
 	}
 	return nil
-}
-
-// Leftovers returns the files that a run has written and the manifest does not list, in the order of their names.
-func (m *Manifest) Leftovers(sizes map[string]int64) (left []string) {
-	listed := map[string]bool{}
-	starts := map[domain.Position]bool{}
-	for _, f := range m.Files {
-		listed[f.Name] = true
-		listed[f.Filtered().IndexName()] = true
-		starts[f.From] = true
-	}
-	for _, p := range m.Parts {
-		listed[p.Name] = true
-	}
-	for name := range sizes {
-		owner := name
-		for _, extension := range sidecarExtensions {
-			owner = strings.TrimSuffix(owner, extension)
-		}
-		if listed[owner] {
-			if strings.HasSuffix(name, filter.Extension) && !listed[name] { // a merge has copied it
-				left = append(left, name)
-			}
-			continue
-		}
-		// An unlisted file that starts at the same position as a listed one is a leftover: its writer stopped before
-		// listing or removing it.
-		f, finished := ParseName(owner)
-		if finished && (f.From > m.Last() || f.Writer != "" || starts[f.From]) || IsTemporary(name) || IsPart(name) || filter.IsAbandoned(name) {
-			left = append(left, name)
-		}
-	}
-	slices.Sort(left)
-	return left
 }
 
 // Last returns the last position of the archive, or 0.

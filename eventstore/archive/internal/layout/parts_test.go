@@ -69,12 +69,12 @@ func TestManifestInParts(t *testing.T) {
 	read, err := ReadManifest(dir)
 	require.NoError(t, err)
 	require.Equal(t, m.Files, read.Files)
-	sizes, err := dir.List()
+	stored, err := m.TakeInventory(dir)
 	require.NoError(t, err)
-	require.Len(t, sizes, 11)
-	require.Empty(t, m.Leftovers(sizes))
-	sizes[earlier.Name] = 1
-	require.Equal(t, []string{earlier.Name}, m.Leftovers(sizes))
+	require.Len(t, stored.Others, 11)
+	require.Empty(t, stored.Leftovers())
+	stored.Others[earlier.Name] = 1
+	require.Equal(t, []string{earlier.Name}, stored.Leftovers())
 
 	text, err := dir.ReadFile(ManifestName)
 	require.NoError(t, err)

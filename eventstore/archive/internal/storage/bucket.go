@@ -170,20 +170,19 @@ func (b *s3Store) Load(name string, known Version) ([]byte, Version, error) {
 	return data, o.version, err
 }
 
-func (b *s3Store) List() (map[string]int64, error) {
+func (b *s3Store) Walk(visit func(name string, size int64)) error {
 	ctx, cancel := context.WithCancel(b.ctx)
 	defer cancel()
 	stalled := time.AfterFunc(requestTimeout, cancel)
 	defer stalled.Stop()
-	sizes := map[string]int64{}
 	for info := range b.client().ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: b.prefix}) {
 		if info.Err != nil {
-			return nil, b.wrapError("list", "", info.Err)
+			return b.wrapError("list", "", info.Err)
 		}
-		sizes[strings.TrimPrefix(info.Key, b.prefix)] = info.Size
+		visit(strings.TrimPrefix(info.Key, b.prefix), info.Size)
 		stalled.Reset(requestTimeout)
 	}
-	return sizes, b.wrapError("list", "", ctx.Err()) // the iterator stops without an error when its context ends
+	return b.wrapError("list", "", ctx.Err()) // the iterator stops without an error when its context ends
 }
 
 func (b *s3Store) Write(name string, write func(*os.File) error) error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -66,15 +67,25 @@ func Stamp(s Store, name string) string {
 	return fmt.Sprint(info.ModTime().UnixNano(), info.Size())
 }
 
-func (d dirStore) List() (map[string]int64, error) {
-	entries, err := os.ReadDir(d.Path("."))
-	sizes := make(map[string]int64, len(entries))
-	for _, entry := range entries {
-		if info, err := os.Stat(d.Path(entry.Name())); err == nil { // the entry may be a symlink, or already deleted
-			sizes[entry.Name()] = info.Size()
+func (d dirStore) Walk(visit func(name string, size int64)) error {
+	dir, err := os.Open(d.Path("."))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	for {
+		names, err := dir.Readdirnames(1024)
+		if errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		for _, name := range names {
+			if info, err := os.Stat(d.Path(name)); err == nil { // the entry may be a symlink, or already deleted
+				visit(name, info.Size())
+			}
 		}
 	}
-	return sizes, err
 }
 
 // Write is atomic: it renames the file into place after syncing it to disk.

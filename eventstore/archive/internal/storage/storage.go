@@ -32,8 +32,8 @@ type Store interface {
 	ReadFile(name string) ([]byte, error)
 	// ReadRange returns a part of a file, with one request. It fails if the file is shorter.
 	ReadRange(name string, offset, size int64) ([]byte, error)
-	// List returns the size of each file.
-	List() (map[string]int64, error)
+	// Walk visits each file, in any order.
+	Walk(visit func(name string, size int64)) error
 	// Write stores a file atomically. The write callback supplies the content by filling a temporary local file.
 	Write(name string, write func(*os.File) error) error
 	// Remove deletes a file, if it exists.
@@ -49,6 +49,12 @@ type Store interface {
 	// Swap replaces a file. A leased store returns ErrChanged unless the file still has the old version, which is "" for a
 	// missing file. No two writers may pass the same data.
 	Swap(name string, data []byte, old Version) (Version, error)
+}
+
+// List returns the size of each file.
+func List(s Store) (map[string]int64, error) {
+	sizes := map[string]int64{}
+	return sizes, s.Walk(func(name string, size int64) { sizes[name] = size })
 }
 
 // File is an open file. In a bucket, Read streams one response, and each ReadAt is a request.

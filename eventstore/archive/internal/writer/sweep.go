@@ -27,13 +27,13 @@ type Swept struct {
 // manifest does not list. The manifest may be older than the files, so a file is deleted only if its events exist
 // elsewhere. from may be nil.
 func Sweep(ctx context.Context, m *layout.Manifest, from Source, dir storage.Store) (found Swept, err error) {
-	sizes, err := dir.List() // list before fencing off earlier writers, so none of these files can join the manifest later
+	stored, err := m.TakeInventory(dir) // list before fencing off earlier writers, so none of these files can join the manifest later
 	if err != nil {
 		return found, err
 	}
-	found.Incomplete = m.Incomplete(sizes)
-	left := m.Leftovers(sizes)
-	_, known := sizes[layout.ManifestName]
+	found.Incomplete = stored.Incomplete()
+	left := stored.Leftovers()
+	_, known := stored.Others[layout.ManifestName]
 	if i := slices.IndexFunc(left, func(name string) bool { return !layout.IsTemporary(name) }); !known && i >= 0 {
 		return found, fmt.Errorf("%s has %s, but no %s: put it back, or archive into another folder", dir, left[i], layout.ManifestName)
 	}
@@ -42,7 +42,7 @@ func Sweep(ctx context.Context, m *layout.Manifest, from Source, dir storage.Sto
 		if !finished {
 			continue
 		}
-		f.Size = sizes[name]
+		f.Size = stored.Others[name]
 		switch redundant, err := isRedundantFile(ctx, m, from, dir, &f); {
 		case err != nil:
 			return found, err
