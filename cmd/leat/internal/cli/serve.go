@@ -97,6 +97,9 @@ func serveCommand(c *cli) *cobra.Command {
 		if config.DatabaseURL == "" && config.ReplicaURL == "" { // a replica may need PGPASSFILE
 			ignoreLibpqVariables()
 		}
+		if config.Archive != "" && !strings.EqualFold(config.Archive, server.ArchiveOff) {
+			paceCollector(cmd.Context())
+		}
 		return server.Run(cmd.Context(), config)
 	}
 	return cmd

@@ -12,7 +12,7 @@ import (
 
 // maxCachedProbeBytes limits the results of probes, which the steps and pages of a search share. One takes 8 bytes per file.
 const (
-	maxCachedProbeBytes = 16 << 20
+	maxCachedProbeBytes = 8 << 20
 	probeOverhead       = 256
 )
 
