@@ -14,9 +14,9 @@ import (
 	"leat/eventstore/domain"
 )
 
-// The size of a new filter. It gives about one false positive in 100,000 files.
+// The size of a new filter. It gives about one false positive in 30,000 files.
 const (
-	bitsPerTerm  = 28
+	bitsPerTerm  = 26
 	minCellBytes = 32
 	maxCellBytes = 256
 )
