@@ -92,3 +92,26 @@ func BenchmarkTenYearsOfFilters(b *testing.B) {
 	b.ReportMetric(float64(s.reads.Load())/float64(b.N), "requests/op")
 	b.ReportMetric(float64(s.bytes.Load())/float64(b.N)/1e6, "MB/op")
 }
+
+// BenchmarkMerge merges the filters of ten files with 260,000 orders each.
+func BenchmarkMerge(b *testing.B) {
+	dir, err := storage.At(b.Context(), b.TempDir())
+	require.NoError(b, err)
+	terms := make([]Term, 4*260_000)
+	for i := range terms {
+		terms[i] = Term(mix(uint64(i)))
+	}
+	files := make([]File, mergeWidth)
+	for i := range files {
+		files[i].Name = fmt.Sprint("events-", i)
+		files[i].Filter, err = New(terms).Save(dir, files[i])
+		require.NoError(b, err)
+	}
+	merge := Plan(listOf(files))[0]
+	b.SetBytes(merge.bytes())
+	for b.Loop() {
+		merged, err := merge.Write(b.Context(), dir)
+		require.NoError(b, err)
+		require.NoError(b, dir.Remove(merged.Name))
+	}
+}

@@ -3,88 +3,44 @@ package lookup
 import (
 	"crypto/sha256"
 	"encoding/base64"
-	"encoding/json"
 	"fmt"
 	"math/rand/v2"
 	"os"
 	"runtime"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore/archive/internal/codec"
 	"leat/eventstore/archive/internal/index"
 	"leat/eventstore/archive/internal/layout"
 	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/archive/internal/synthetic"
 	"leat/eventstore/domain"
 	"leat/migrations/dbtest"
 )
 
-const positionsPerEntry = 800_000
-
-// syntheticEntry returns the entry of the nth file of a busy broker with 20 queues. There is no such file.
+// syntheticEntry returns the entry of the nth file. There is no such file.
 func syntheticEntry(n, transactions int, random *rand.Rand) layout.File {
-	from := int64(n)*positionsPerEntry + 1
-	f := layout.File{Format: codec.NDJSON, From: domain.Position(from), To: domain.Position(from + positionsPerEntry - 1), Tree: true, Writer: "abcdefghij"}
-	f.Name = f.WantedName()
-	f.SHA256 = sha256.Sum256([]byte(f.Name))
-	f.Previous = sha256.Sum256(fmt.Append(nil, n))
-	f.Digest = sha256.Sum256(fmt.Append(nil, n+1))
-	spans := []byte("{")
-	for i := range int64(transactions) {
-		first := from + i*positionsPerEntry/1000
-		spans = strconv.AppendInt(append(spans, '['), first, 10)
-		spans = append(strconv.AppendInt(append(spans, ','), first+1+random.Int64N(500), 10), "),"...)
-	}
-	f.Transactions = string(spans[:max(1, len(spans)-1)]) + "}"
-	k := index.Keys{Earliest: from, Latest: int64(f.To), Causes: index.Spans{{max(1, from-1000), int64(f.To)}}}
-	for i := range random.Int64N(8) { // late retries
-		old := max(1, from-(8-i)*positionsPerEntry/2)
-		k.Named = append(k.Named, [2]int64{old, old})
-	}
-	k.Named = append(k.Named, [2]int64{from, int64(f.To)})
-	for i := range 20 {
-		channel := index.ChannelKey(fmt.Sprint("queue-", i))
-		k.Arrivals = append(k.Arrivals, [2]int64{channel, channel})
-	}
-	k.Version = 1
-	k.Kinds = []domain.Kind{"log.archived", "log.sealed", "message.acked", "message.delivered", "message.nacked", "message.published"}
-	f.Index = base64.StdEncoding.EncodeToString(f.Bind(&k))
+	f := synthetic.Entry(domain.Position(n)*synthetic.Positions, sha256.Sum256(fmt.Append(nil, n)), transactions, random)
+	f.Filter = strings.Repeat("A", 59) // as long as a real one
 	return f
 }
 
-// syntheticArchive returns an archive that has only a manifest, in parts of the size that a broker writes.
+// syntheticArchive returns an archive that has only a manifest.
 func syntheticArchive(t testing.TB, entries, transactions int) storage.Store {
 	t.Helper()
 	dir, err := storage.At(t.Context(), t.TempDir())
 	require.NoError(t, err)
-	var (
-		parts  []layout.Part
-		newest = []layout.File{}
-		size   int
-	)
 	random := rand.New(rand.NewPCG(1, 2))
+	m := &synthetic.Manifest{Dir: dir}
 	for n := range entries {
-		newest = append(newest, syntheticEntry(n, transactions, random))
-		if size += len(newest[len(newest)-1].Transactions) + 1000; size < 256<<10 {
-			continue
-		}
-		text, err := json.Marshal(newest)
-		require.NoError(t, err)
-		name := []byte("manifest-aaaaaaaaaa.json")
-		for i, digit := range strconv.Itoa(len(parts)) {
-			name[len("manifest-")+i] = byte('b' + digit - '0')
-		}
-		parts = append(parts, layout.Part{Name: string(name), Files: len(newest), SHA256: sha256.Sum256(text)})
-		require.NoError(t, os.WriteFile(dir.Path(string(name)), text, 0o600))
-		newest, size = newest[:0], 0
+		require.NoError(t, m.Add(syntheticEntry(n, transactions, random)))
 	}
-	text, err := json.MarshalIndent(map[string]any{"format": "leat-archive-2", "parts": parts, "files": newest}, "", "  ")
-	require.NoError(t, err)
-	require.NoError(t, os.WriteFile(dir.Path(layout.ManifestName), text, 0o600))
+	require.NoError(t, m.Save(map[string]any{}))
 	require.NoError(t, os.Chtimes(dir.Path(layout.ManifestName), time.Time{}, time.Now().Add(-time.Hour))) // as between two runs
 	return dir
 }
