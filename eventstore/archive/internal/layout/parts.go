@@ -3,12 +3,10 @@ package layout
 import (
 	"crypto/sha256"
 	"crypto/subtle"
-	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 
 	"leat/eventstore/archive/internal/storage"
@@ -30,30 +28,8 @@ const partThresholdBytes = 256 << 10 // size of the entries in manifest.json at 
 type storedManifest struct {
 	Manifest
 	Owner  Owner  `json:"owner,omitzero"`
-	Writer string `json:"writer,omitempty"` // makes each writer's manifest content unique
 	Parts  []Part `json:"parts,omitempty"`
-}
-
-// encode returns what json.MarshalIndent would, and a newline. It writes the parts itself, because an old archive has
-// thousands, which every save repeats. Their names need no escaping (see IsPart).
-func (s *storedManifest) encode() ([]byte, error) {
-	rest := *s
-	rest.Parts = nil
-	head, err := json.MarshalIndent(rest, "", "  ")
-	if err != nil || len(s.Parts) == 0 {
-		return append(head, '\n'), err
-	}
-	const bytesPerPart = 160
-	text := append(make([]byte, 0, len(head)+(len(s.Parts)+1)*bytesPerPart), head[:len(head)-len("\n}")]...)
-	before := ",\n  \"parts\": ["
-	for _, p := range s.Parts {
-		text = append(append(text, before...), "\n    {\n      \"file\": \""...)
-		text = append(append(text, p.Name...), "\",\n      \"files\": "...)
-		text = append(strconv.AppendInt(text, int64(p.Files), 10), ",\n      \"sha256\": \""...)
-		text = append(hex.AppendEncode(text, p.SHA256[:]), "\"\n    }"...)
-		before = ","
-	}
-	return append(text, "\n  ]\n}\n"...), nil
+	Writer string `json:"writer,omitempty"` // makes each writer's manifest content unique
 }
 
 // Part is an immutable file with consecutive entries of the manifest. Thanks to parts, adding a file to an old archive
@@ -188,10 +164,11 @@ func (m *Manifest) save(dir storage.Store, rewrites func(p Part, first int, entr
 	if err != nil {
 		return err
 	}
-	text, err := stored.encode()
+	text, err := json.MarshalIndent(stored, "", "  ")
 	if err != nil {
 		return err
 	}
+	text = append(text, '\n')
 	if m.Version, err = dir.Swap(ManifestName, text, m.Version); err != nil {
 		return err
 	}

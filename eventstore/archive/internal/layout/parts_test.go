@@ -89,16 +89,3 @@ func TestManifestInParts(t *testing.T) {
 	_, err = ReadManifest(dir)
 	require.ErrorContains(t, err, m.Parts[0].Name)
 }
-
-func TestManifestIsEncodedAsByTheLibrary(t *testing.T) {
-	t.Parallel()
-	stored := storedManifest{Format: multipartFormat, Files: []File{wholeEntry(0, 2)}, Writer: randomName()}
-	for n := range byte(4) {
-		want, err := json.MarshalIndent(stored, "", "  ")
-		require.NoError(t, err)
-		got, err := stored.encode()
-		require.NoError(t, err)
-		require.Equal(t, string(want)+"\n", string(got))
-		stored.Parts = append(stored.Parts, Part{Name: partPrefix + randomName() + ".json", Files: 99 * int(n), SHA256: domain.Digest{0xab, n}})
-	}
-}
