@@ -151,7 +151,7 @@ class Days:
 
     def forwarder_is_started_again(self) -> None:
         finding = self.diagnosis("outboxes", "no forwarder of outbox shop")
-        self.site.start_forwarder(finding.command.replace("URL", '"$LEAT_OUTBOX_FROM"'))
+        self.site.start_forwarder(finding.command)
         self.all_is_well()
 
     # 3

@@ -64,7 +64,7 @@ func TestOutboxStates(t *testing.T) {
 	require.Contains(t, expect("a long refusal", "blocked", "LeatOutboxBehind")[0].Detail, "row 7 for mails: queue_full")
 	require.Empty(t, s.overview("").Failing, "the alert says it")
 	report(`{"setAside":1,"setAsideRows":[{"row":8,"channel":"mails"}]}`)
-	expect("a row that is set aside", "ok", "LeatOutboxRowsSetAside")
+	require.Regexp(t, "^leat outbox status -- .*LEAT_OUTBOX_FROM", expect("a row that is set aside", "ok", "LeatOutboxRowsSetAside")[0].Fix)
 	report(`{"waiting":5,"oldestSeconds":600}`)
 	require.NotContains(t, expect("a backlog", "behind", "LeatOutboxBehind")[0].Fix, "delete")
 	require.Equal(t, events, s.events(), "reports are no events")
@@ -76,7 +76,7 @@ func TestOutboxStates(t *testing.T) {
 	s.change(`update leat.brokers set downtime = '3 s' where id = 'old'`)
 	require.Contains(t, expect("a short outage hides nothing", "silent", "LeatOutboxSilent")[0].Fix, "leat channel delete leat-outbox.shop --force")
 	s.must(200, "POST", "/v1/views/rebuild", "")
-	expect("a rebuild forgets nothing", "silent", "LeatOutboxSilent")
+	require.Regexp(t, "^leat outbox run shop -- .*LEAT_OUTBOX_FROM", expect("a rebuild forgets nothing", "silent", "LeatOutboxSilent")[0].Fix)
 	s.change(`delete from leat.brokers where id = 'old'`)
 	expect("the broker has just started", "ok", "")
 

@@ -249,7 +249,7 @@ test('an outbox in trouble comes first, with its rows and what to do', async ({ 
     setAsideRows: [{ row: 3, channel: 'mails', error: 'dedup_conflict' }],
   })
   await expect(troubled).toContainText(['shop', 'blocked', '2 min', '50'])
-  await expect(advice).toContainText(/leat outbox status --from URL.*Remove the cause.*leat outbox send/)
+  await expect(advice).toContainText(/leat outbox status.*LEAT_OUTBOX_FROM.*Remove the cause.*leat outbox send/)
   const rows = (name: RegExp) => page.getByRole('list', { name }).getByRole('listitem')
   await expect(rows(/^Refused rows/)).toHaveText(['Row 7 for mails: <b>queue_full</b>', 'and 11 more'])
   await expect(rows(/set aside/)).toHaveText(['Row 3 for mails: dedup_conflict'])
@@ -260,7 +260,7 @@ test('an outbox in trouble comes first, with its rows and what to do', async ({ 
   await report({})
   await broker.sql(`update leat.outboxes set reported_at = reported_at - interval '10 min'`)
   await expect(troubled).toContainText(['shop', 'silent', /10 min/, 'not known'])
-  await expect(advice).toContainText('leat outbox run shop --from URL')
+  await expect(advice).toContainText(/leat outbox run shop.*LEAT_OUTBOX_FROM/)
   await report({})
   await expect(page.getByText('All is well.')).toBeVisible()
 })

@@ -51,9 +51,10 @@ func DescribeOutbox(o *eventstore.Outbox) string {
 	return fmt.Sprintf("outbox %s had %s %s ago", o.Name, pluralize(o.Report.Waiting, "waiting row"), formatDuration(max(0, o.Now.Sub(*o.ReportedAt))))
 }
 
-// outboxCommand returns a command that needs the URL of the application's database, which the broker does not know.
-func outboxCommand(verb string, arguments ...string) string {
-	return literal.ShellCommand("leat outbox "+verb, arguments, "--from", "URL")
+// outboxAdvice returns a command and the first sentence of its remark. The broker does not know the URL of the application's database.
+// The advice names the variable for it, because other users of a machine can see a password in --from.
+func outboxAdvice(verb string, arguments ...string) string {
+	return literal.ShellCommand("leat outbox "+verb, arguments) + " -- needs the URL of the application's database in LEAT_OUTBOX_FROM."
 }
 
 func outboxLabels(o *eventstore.Outbox) map[string]string { return map[string]string{"outbox": o.Name} }
@@ -64,7 +65,7 @@ func silentOutboxes(s *State) (found []finding) {
 			found = append(found, finding{
 				outboxLabels(&o), o.Silent.Seconds(),
 				fmt.Sprintf("no forwarder of outbox %s has reported for %s, so what its application publishes does not arrive", o.Name, formatDuration(o.Now.Sub(*o.ReportedAt))),
-				outboxCommand("run", o.Name) + " -- start a forwarder, or see the log of the one that runs. Only if the outbox's database is gone for good, retire it with " +
+				outboxAdvice("run", o.Name) + " It starts a forwarder. If one is running, see its log instead. Only if the outbox's database is gone for good, retire it with " +
 					literal.ShellCommand("leat channel delete", []string{o.Stream()}, "--force"),
 			})
 		}
@@ -86,12 +87,12 @@ func describeWaitingRows(o *eventstore.Outbox) finding {
 	rows := fmt.Sprintf("%s, the oldest for %s", pluralize(r.Waiting, "waiting row"), formatDuration(api.Seconds(r.OldestSeconds).Duration()))
 	f := finding{
 		outboxLabels(o), o.Behind.Seconds(), fmt.Sprintf("outbox %s is behind, with %s", o.Name, rows),
-		outboxCommand("status") + " -- shows whether the backlog shrinks, and the forwarder's last error",
+		outboxAdvice("status") + " It shows whether the backlog shrinks, and the forwarder's last error",
 	}
 	switch {
 	case len(r.RefusedRows) > 0:
 		f.detail = fmt.Sprintf("outbox %s is blocked, with %s: the broker refuses %s", o.Name, rows, describeRow(r.RefusedRows[0]))
-		f.fix = outboxCommand("status") + " -- lists the refused rows. Remove the cause, or delete a row for good with leat outbox skip"
+		f.fix = outboxAdvice("status") + " It lists the refused rows. Remove the cause, or delete a row for good with leat outbox skip"
 	case r.Failure != "":
 		f.detail += ": " + r.Failure
 	}
@@ -109,7 +110,7 @@ func outboxesWithRowsSetAside(s *State) (found []finding) {
 		}
 		found = append(found, finding{
 			outboxLabels(&o), float64(o.Report.SetAside), detail,
-			outboxCommand("status") + " -- lists them. leat outbox send forwards a row without its dedupId, and leat outbox skip deletes it",
+			outboxAdvice("status") + " It lists the rows. leat outbox send forwards a row without its dedupId, and leat outbox skip deletes it",
 		})
 	}
 	return found
