@@ -9,6 +9,8 @@ interface Visit {
   button: string
   /** A text of the button's table row, if the page has several such buttons. */
   row?: string
+  /** A path with content that the dialog only displays, and that cannot change. */
+  displays?: string
   /** For a form that edits something. */
   edit?: {
     /** A PATCH that somebody else sends after the page has loaded, and what the form must then show. */
@@ -50,7 +52,7 @@ async function prepare(broker: Broker) {
   const running = await one('jobs')
   await broker.api('POST', '/v1/queues/jobs/poll', {}, 'worker')
   const delayed = await one('jobs', { delay: '1h' })
-  await broker.publish('prices', { payload: 1 }, { payload: 2 }, { payload: 3 })
+  const [poison] = await broker.publish('prices', { payload: 1 }, { payload: 2 }, { payload: 3 })
   await broker.api('PUT', point, { from: 'earliest' })
   await broker.api('PATCH', point, { maxAttempts: 1 })
   await broker.api('POST', `${point}/fail`, { offset: 0, reason: 'no account' })
@@ -65,7 +67,7 @@ async function prepare(broker: Broker) {
   const link = (await broker.api('GET', '/v1/links')).links[0].id
   broker.token = (await broker.api('POST', '/v1/users', { name: 'ann', role: 'admin', token: true })).token
   await broker.api('POST', '/v1/users', { name: 'bob', role: 'admin', token: true })
-  return { dead, forwarded, purged, running, delayed, link }
+  return { dead, forwarded, purged, running, delayed, poison, link }
 }
 
 const point = '/v1/streams/prices/points/cache'
@@ -77,6 +79,7 @@ function dialogsOf({
   purged,
   running,
   delayed,
+  poison,
   link,
 }: Awaited<ReturnType<typeof prepare>>): Record<string, Visit> {
   const queue = '/channels/jobs'
@@ -148,7 +151,7 @@ function dialogsOf({
     'schedules Delete': { at: settings, button: 'Delete', row: 'yearly', result: 'The schedule is deleted.' },
 
     'stream_points Create': { at: points, button: 'Create' },
-    'stream_points Skip': { at: points, button: 'Skip' },
+    'stream_points Skip': { at: points, button: 'Skip', displays: `/v1/messages/${poison}` },
     'point_reset Reset': { at: points, button: 'Reset' },
     'point_wait PointWait': {
       at: points,
@@ -213,7 +216,7 @@ function scramble(fields: (HTMLInputElement | HTMLSelectElement)[]): void {
   }
 }
 
-async function check(page: Page, broker: Broker, { button, row, edit, result }: Visit, props: string[]): Promise<void> {
+async function check(page: Page, broker: Broker, { button, row, displays, edit, result }: Visit, props: string[]): Promise<void> {
   const dialog = page.getByRole('dialog')
   const place = row ? page.getByRole('row').filter({ hasText: row }) : page.getByRole('main')
   const opener = place.getByRole('button', { name: button, exact: true })
@@ -232,7 +235,8 @@ async function check(page: Page, broker: Broker, { button, row, edit, result }: 
   await expect(confirm).toBeEnabled()
   if (!props.includes('preview')) {
     const asked = (await page.requests()).filter(
-      (sent) => !before.has(sent) && /\/v1\/(?!channels\?|log\/identity)/.test(sent.url()),
+      (sent) =>
+        !before.has(sent) && new URL(sent.url()).pathname !== displays && /\/v1\/(?!channels\?|log\/identity)/.test(sent.url()),
     )
     expect(asked.length, 'what a dialog asks the broker is its load or its preview').toBeLessThanOrEqual(
       Number(props.includes('load')),
@@ -363,7 +367,8 @@ test('after a lost response, trying again continues the work, or is not offered'
     if (route.request().headers().accept !== 'application/x-ndjson') {
       return route.fallback()
     }
-    const [first] = (await (await route.fetch()).text()).split('\n')
+    const unframed = await route.fetch({ headers: { ...route.request().headers(), 'accept-heartbeats': 'false' } })
+    const [first] = (await unframed.text()).split('\n')
     await route.fulfill({ body: `${first}\nerror: {"status":503,"code":"shutting_down","detail":"The broker is stopping."}\n` })
   })
   await start('Start the republish')

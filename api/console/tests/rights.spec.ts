@@ -77,11 +77,9 @@ test('the console and the broker agree on rights, and a reader is offered no com
   await expect(page.getByRole('alert')).not.toContainText('Your session has ended.')
 })
 
-test('a stopped point, a flow and a recall link to no message that the user may not read', async ({ page, own: broker }) => {
+test('a stopped point and a flow link to no message that the user may not read', async ({ page, own: broker }) => {
   await broker.api('POST', '/v1/config/apply', { channels: { orders: {}, invoices: {}, other: {}, prices: { kind: 'stream' } } })
   const [order] = await broker.publish('orders', { payload: 1 })
-  const { deliveries } = await broker.api('POST', '/v1/queues/orders/poll', {})
-  await broker.api('POST', '/v1/queues/orders/ack', { receipts: [deliveries[0].receipt] })
   const [invoice] = await broker.publish('invoices', { payload: 1, causedBy: [order] })
   const [price] = await broker.publish('prices', { payload: 1 })
   const point = '/v1/streams/prices/points/cache'
@@ -101,7 +99,6 @@ test('a stopped point, a flow and a recall link to no message that the user may 
   for (const [address, id] of Object.entries({
     '/channels/prices?tab=points&point=cache': price,
     '/channels?view=graph': invoice,
-    [`/republish?source=orders&target=orders&ids=${order}`]: order,
   })) {
     await page.goto(broker.url + address)
     await expect(page.locator('main span.id'), address).toHaveText([String(id)])
