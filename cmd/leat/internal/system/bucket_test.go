@@ -67,7 +67,7 @@ func requireWhole(t *testing.T, p prefix, broker *process) archive.Manifest {
 	_, err = archive.Verify(t.Context(), archive.VerifyConfig{Dir: p.url})
 	require.NoError(t, err)
 	require.Equal(t, broker.Leat("log", "--to", m.Files[len(m.Files)-1].To.String()), broker.Leat("log", "--archive", p.url))
-	for _, name := range p.files() {
+	for _, name := range slices.DeleteFunc(p.files(), archivetest.IsSharedIndex) { // a killed merge leaves its index for a day
 		listed := slices.ContainsFunc(m.Files, func(f archive.File) bool { return strings.HasPrefix(name, f.Name) })
 		require.True(t, listed || name == "manifest.json", "%s is left over", name)
 	}
