@@ -224,6 +224,37 @@ func TestLongScansTakeTurns(t *testing.T) {
 	}
 }
 
+func TestALongScanOutwaitsSlowLookups(t *testing.T) {
+	t.Parallel()
+	dir, _ := orders(t)
+	synctest.Test(t, func(t *testing.T) {
+		r := NewReader(dir, false)
+		var lookups sync.WaitGroup
+		takeAllSlots := sync.OnceFunc(func() { // the last lookup gets its slot when the scan gives up its turn
+			for range maxConcurrentReads {
+				lookups.Go(func() {
+					assert.NoError(t, r.Read(t.Context(), func(*Snapshot) error {
+						<-time.After(2 * readerTimeout)
+						return nil
+					}))
+				})
+			}
+			synctest.Wait()
+		})
+		visits := 0
+		assert.NoError(t, r.Read(AsLongScan(t.Context()), func(s *Snapshot) error {
+			return Each(s, Search{High: s.Last, May: index.MayArrive(nil)}, func(*wire.Event) (bool, error) {
+				takeAllSlots()
+				visits++
+				return true, nil
+			})
+		}))
+		lookups.Wait()
+		assert.Equal(t, orderFiles, visits)
+		assert.Zero(t, len(r.scanSlots)+len(r.readSlots))
+	})
+}
+
 func TestSieve(t *testing.T) {
 	t.Parallel()
 	line := func(position int, kind, rest string) []byte {

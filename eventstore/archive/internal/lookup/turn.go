@@ -48,6 +48,7 @@ func (t *turn) take(ctx context.Context) error {
 		if err := t.acquire(ctx, t.reader.scanSlots); err != nil {
 			return err
 		}
+		return t.acquire(ctx, t.reader.readSlots)
 	}
 	waiting, cancel := context.WithTimeout(ctx, readerTimeout)
 	defer cancel()
