@@ -24,6 +24,8 @@ var ownLists = map[string]string{
 
 	"message.dead_lettered message.routed": "what ties a kept message to events that retention drops",
 
+	"log.archived log.sealed message.acked message.delivered message.published message.retried": "what a synthetic file of an archive claims to have",
+
 	"catalog.snapshot channel.altered channel.declared channel.deleted":         "what an archive indexes as the settings of a channel",
 	"catalog.snapshot channel.declared":                                         "where an archive learns of a channel",
 	"catalog.snapshot channel.declared log.archived log.named":                  "what records the ID of the log",

@@ -45,7 +45,7 @@ func Entry(after domain.Position, sum domain.Digest, transactions int, random *r
 		k.Arrivals = append(k.Arrivals, [2]int64{channel, channel})
 	}
 	k.Version = index.CurrentVersion
-	k.Kinds = []domain.Kind{"log.archived", "log.sealed", "message.acked", "message.delivered", "message.nacked", "message.published"}
+	k.Kinds = []domain.Kind{"log.archived", "log.sealed", "message.acked", "message.delivered", "message.published", "message.retried"}
 	f.Index = base64.StdEncoding.EncodeToString(f.Bind(&k))
 	return f
 }
