@@ -150,7 +150,9 @@ func runWorkloads(t *testing.T, broker *clitest.Process, workloads []workload) (
 		alerts = append(alerts, w.alerts...)
 	}
 	awaitStatistics(t, broker)
-	broker.SQL(`update leat.channel_minutes set minute = minute - interval '7 minutes'`)
+	// In two steps, because a backdated event may have been counted in the minute that another row moves to.
+	broker.SQL(`update leat.channel_minutes set minute = minute + interval '100000 h';
+		update leat.channel_minutes set minute = minute - interval '100000 h 7 min' where minute > now() + interval '1 day'`)
 	for _, w := range workloads {
 		w.act(actor{broker, t, w.channel, false})
 	}
