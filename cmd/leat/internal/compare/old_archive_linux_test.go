@@ -122,11 +122,14 @@ func (a *arena) archiveWithGap(database *contestant, dir string, gap int64) {
 	for n := range archivedOrders / ordersPerBatch {
 		a.placeOrders(database, n)
 	}
-	a.withBroker(database, []string{"--archive", dir, "--archive-interval", "200ms"}, func(on *contestant) {
+	flags := []string{"--archive", dir, "--archive-interval", "200ms"}
+	a.withBroker(database, flags, func(on *contestant) {
 		a.archiveAnEvent(database, on)
 		a.archiveAnEvent(database, on) // a small file
-		a.execute(database, `select leat_core.make_partitions($1, 1)`, gap)
-		a.execute(database, `select setval('leat.position_seq', max(high)), leat.make_partitions() from leat.partitions`)
+	})
+	a.execute(database, `select leat_core.make_partitions($1, 1)`, gap)
+	a.execute(database, `select setval('leat.position_seq', max(high)), leat.make_partitions() from leat.partitions`)
+	a.withBroker(database, flags, func(on *contestant) {
 		a.archiveAnEvent(database, on)
 		require.Eventually(a.b, func() bool {
 			dropped, _ := (&eventstore.Retention{Store: eventstore.New(database.pool), Age: 1}).Drop(a.b.Context()) // it waits for the broker's check
