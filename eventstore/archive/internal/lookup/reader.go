@@ -28,9 +28,9 @@ const (
 // Sizes of a Reader's caches of indexes, decoded events, compressed chunks and Merkle trees. They speed up proofs of a message
 // flow, which do one lookup per message and mostly read the same data.
 const (
-	maxCachedIndexBytes = 48 << 20
-	maxCachedEventBytes = 32 << 20
-	maxCachedChunkBytes = 32 << 20
+	maxCachedIndexBytes = 24 << 20
+	maxCachedEventBytes = 16 << 20
+	maxCachedChunkBytes = 16 << 20
 	maxCachedTreeBytes  = 8 << 20
 )
 
