@@ -219,7 +219,7 @@ test-concurrent: postgres
 
 # These upgrade tests do not follow RELEASES, so each selection leaves out those that belong to the other.
 NOT_FOR_last    := ^TestUpgrade(ContinuesAnOpenCircuit|KeepsMirrorsOfARestoredDatabase)$$
-NOT_FOR_earlier := ^TestUpgrade(KeepsAnOutbox|Pause|StopsRunningBrokers)$$
+NOT_FOR_earlier := ^TestUpgrade(KeepsAnOutbox|LetsAnOldProgramWriteFilteredArchives|Pause|StopsRunningBrokers)$$
 
 # The timeout only ends a run that hangs. The first run on a machine also builds the releases.
 .PHONY: test-upgrade

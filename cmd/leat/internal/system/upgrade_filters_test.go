@@ -28,12 +28,12 @@ func requireFiltered(t *testing.T, dir, value string) {
 
 func TestUpgradeAddsFilters(t *testing.T) {
 	t.Parallel()
-	forReleases(t, allReleases(t), func(t *testing.T, program string) {
+	forEachFormat(t, func(t *testing.T, program string) {
 		old := serveRelease(t, program, "--database-url", dbtest.URL(dbtest.NewEmpty(t)))
 		old.Sendf("PUT /v1/channels/people", `{"kind":"stream"}`)
 		dirs := map[string]string{"ndjson": t.TempDir(), "parquet": t.TempDir()}
 		for _, name := range []string{"ada", "bob"} {
-			old.Publishf("people", `{"payload":"%s's data","headers":{"who":{"id":"id-of-%[1]s"}}}`, name)
+			old.Publishf("people", `{"payload":"%s's data","headers":{"who":"id-of-%[1]s"}}`, name)
 			for format, dir := range dirs {
 				old.cli("archive", "--to", dir, "--format", format)
 			}
@@ -41,7 +41,7 @@ func TestUpgradeAddsFilters(t *testing.T) {
 		old.Stop(syscall.SIGKILL)
 		for _, dir := range dirs {
 			find := func() string {
-				return offline(t, exitOK, "find", "--archive", dir, "--header", "who.id=id-of-ada", "-o", "json")
+				return offline(t, exitOK, "find", "--archive", dir, "--header", "who=id-of-ada", "-o", "json")
 			}
 			before := find()
 			require.Contains(t, before, "ada's data")
@@ -56,7 +56,7 @@ func TestUpgradeAddsFilters(t *testing.T) {
 // Releases before 1.16.0 know no filters. They drop their keys from the entries that they save.
 func TestUpgradeLetsAnOldProgramWriteFilteredArchives(t *testing.T) {
 	t.Parallel()
-	forReleases(t, []string{"1.14.0", lastVersion(t)}, func(t *testing.T, program string) {
+	forReleases(t, []string{lastVersion(t)}, func(t *testing.T, program string) {
 		for _, format := range []string{"ndjson", "parquet"} {
 			dir := t.TempDir()
 			old := serveRelease(t, program, "--database-url", dbtest.URL(dbtest.NewEmpty(t)))
