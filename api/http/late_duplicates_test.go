@@ -253,6 +253,7 @@ func TestG2ChosenDedupIDHoldsForItsKey(t *testing.T) {
 
 	s.must(200, "PATCH", "/v1/channels/accounts", `{"policy":{"retention":{"age":"1ms"}}}`)
 	s.sql(`leat_core.trim_streams(100)`)
+	s.must(200, "PATCH", "/v1/channels/accounts", `{"policy":{"retention":{"age":"1h"}}}`) // or the broker might trim the next event too
 	require.Empty(t, appended("ann"))
 	const late = `{"routingKey":"ann","payload":1,"dedupId":"p/0","causedBy":[%s]}`
 	require.True(t, s.publishLate("accounts", late, job).Duplicate, "the log still has the message")
