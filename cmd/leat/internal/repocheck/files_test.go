@@ -20,6 +20,8 @@ var unsyncedFiles = map[string]string{
 	"migrations/pgserver/lock.go": "a lock ends with its process",
 
 	"cmd/leat/internal/cli/system_windows.go": "a lock ends with its process",
+	"eventstore/archive/archivetest/":         "for tests",
+	"eventstore/archive/internal/synthetic/":  "for tests",
 }
 
 // A call that creates or renames a file belongs in package safefile. Scratch files, whose directory is left to the system, are exempt.
