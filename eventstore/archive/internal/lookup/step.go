@@ -214,7 +214,8 @@ func atMost[T any](n int, items iter.Seq[T]) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		left := n
 		for item := range items {
-			if left--; !yield(item) || left == 0 {
+			left--
+			if !yield(item) || left == 0 {
 				return
 			}
 		}
