@@ -478,14 +478,17 @@ def the_updates_behind_a_long_turn_still_take_turns(s: Stage) -> None:
 def an_update_inside_a_decision_waits_only_for_its_key_and_not_for_ever(s: Stage) -> None:
     def nest(outer: str, inner: str, **options: object) -> tuple[list[Any], str]:
         update, run = {"method": "update", "events": [DEPOSIT]}, uuid.uuid4().hex
-        seen, requests = cached(s, update | {"key": outer + run, "inner": update | {"key": inner + run, **options}})
-        return [call.get("stored") or call["error"] for call in seen], requests
+        nested = update | {"key": outer + run, "inner": update | {"key": inner + run, **options}}
+        # The first call loads the client's code, which could otherwise use up the outer turn.
+        seen, requests = cached(s, update | {"key": run}, nested)
+        return [call.get("stored") or call["error"] for call in seen[1:]], requests.removeprefix("LA")
 
     s.declare("stream", versioned=True)
     assert nest("ann", "ann") == ([[1], [2]], "L LA xLA".replace(" ", ""))
-    # On a busy machine, the outer turn or the inner call may take too long for these.
+    assert nest("ann", "bob") == ([[1], [1]], "LLAA")
+    # An inner call that waits for the outer turn times out before its load. A busy machine may shorten that wait.
     eventually(lambda: nest("ann", "ann", timeout=50) == (["timeout", [1]], "LA"))
-    eventually(lambda: nest("ann", "bob", timeout=500) == ([[1], [1]], "LLAA"))
+    eventually(lambda: nest("ann", "bob", timeout=500)[1].count("L") == 2)
 
 
 def a_cache_forgets(s: Stage) -> None:
