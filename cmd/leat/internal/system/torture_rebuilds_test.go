@@ -29,6 +29,8 @@ const (
 	balanceParking = heldPrefix + "bookings-parked"
 	balancePoint   = "balances"
 	mostPartitions = 8
+	// poisonWithin is how many events the group may be behind, and still get another poison event.
+	poisonWithin = 250
 )
 
 // balances is a read model whose keys are corrupted and rebuilt, two at a time, while they get further events. A group of
@@ -101,13 +103,20 @@ func (b *balances) publish(r *rand.Rand) {
 	messages := make([]api.Message, 6)
 	for i := range messages {
 		b.published++
-		payload := fmt.Sprintf(`{"number": %d, "poison": %t}`, b.published, r.IntN(25) == 0)
+		payload := fmt.Sprintf(`{"number": %d, "poison": %t}`, b.published, r.IntN(25) == 0 && b.keepsUp(r))
 		key := accountKey(2*b.steps.Load() - 2 + r.Int64N(6))
 		messages[i] = api.Message{RoutingKey: key, Payload: json.RawMessage(payload), DedupID: fmt.Sprint(b.published)}
 	}
 	persist(b.torture, func(ctx context.Context) (api.PublishResult, error) {
 		return b.any(r).PublishBatch(ctx, balanceStream, client.Batch{Messages: messages})
 	})
+}
+
+// keepsUp reports whether the group is near the end of the stream. Each poison event makes the whole group reconnect, so on a
+// busy machine they could arrive faster than it parks them, and leave a backlog that takes minutes.
+func (b *balances) keepsUp(r *rand.Rand) bool {
+	point, err := bounded(b.Context(), func(ctx context.Context) (api.Point, error) { return b.any(r).Point(ctx, balanceStream, balancePoint) })
+	return err == nil && point.End-point.Next < poisonWithin
 }
 
 func book(ctx context.Context, tx pgx.Tx, table, key string, event booking) error {
@@ -214,11 +223,15 @@ func (b *balances) finish() {
 		b.step(ctx, r)
 	}
 	for _, name := range []string{balancePoint, "whole"} {
+		var point api.Point
 		require.Eventually(b, func() bool {
 			b.recover(ctx, balanceParking, r)
-			point, err := bounded(ctx, func(ctx context.Context) (api.Point, error) { return b.clients[0].Point(ctx, balanceStream, name) })
+			var err error
+			point, err = bounded(ctx, func(ctx context.Context) (api.Point, error) { return b.clients[0].Point(ctx, balanceStream, name) })
 			return err == nil && point.Next == point.End && point.HeldKeys == 0
-		}, 2*timeout, 200*time.Millisecond, "point %s does not reach the end of %s", name, balanceStream)
+		}, 2*timeout, 200*time.Millisecond, sight(func() string {
+			return fmt.Sprintf("point %s does not reach the end of %s: %+v\n%s", name, balanceStream, point, b.oldest(balanceParking))
+		}))
 	}
 }
 
